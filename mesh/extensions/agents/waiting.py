@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
 from contextvars import ContextVar
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from math import inf
 from typing import Any, Protocol, TypeVar
 
@@ -35,8 +35,6 @@ class CurrentTry:
     is_retry: bool
     enclosing: CurrentTry | None  # the try around it, if that one's timeout ends this one too
     on_provider_wait: Callable[[float], None]  # receives the length of each pause before it begins
-    declined_by: frozenset[tuple[object, str]] = frozenset()  # nodes and handlers to avoid after a ``Fatal``
-    replaceable: set[tuple[object, str]] = field(default_factory=set)  # asked in this try, beside untried ones
     # Called before each request and after each pause of a call that has run nowhere. It may raise, to end that call.
     on_all_refused: Callable[[], None] | None = None
     is_refused: bool = False  # such a call is in its pause, or was cancelled there

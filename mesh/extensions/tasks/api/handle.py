@@ -39,7 +39,7 @@ from gossamer.mesh.extensions.tasks.journal.history import History, Journals
 from gossamer.mesh.extensions.tasks.journal.inbox import QUEUED_BYTES_MAX
 from gossamer.mesh.extensions.tasks.journal.interface import Source
 from gossamer.mesh.extensions.tasks.journal.large_values import large_of, shown
-from gossamer.mesh.extensions.tasks.journal.refusals import refusal_of
+from gossamer.mesh.extensions.tasks.journal.refusals import refusal_of, reversal_refusal
 from gossamer.mesh.extensions.tasks.journal.status import Status, TaskEvent
 from gossamer.mesh.extensions.tasks.journal.submission import check_faithful, check_signal_name, encoded
 from gossamer.mesh.extensions.tasks.journal.wire import id_of
@@ -481,8 +481,9 @@ class TaskHandle(Generic[Result]):
     async def cancel(self, by: str = "", *, force: bool = False) -> None:
         """Cancel the task. After this returns, no further ``once`` step starts, except in ``finally`` blocks.
 
-        Its undos then run. ``force`` skips them and that clean-up, or ends both while ``is_cleaning_up``. A running
-        ``once`` gets the node's grace.
+        A running ``once`` finishes first. If the function then returns, the task is complete; otherwise its undos run.
+        ``force`` skips them and the clean-up, or ends both while ``is_cleaning_up``. It gives a running ``once`` only
+        the node's grace.
 
         Raises ``TaskOver`` if it has already ended, and ``NoQuorum`` if no majority of its keepers is reachable.
         """
@@ -497,7 +498,8 @@ class TaskHandle(Generic[Result]):
         Each ``once`` and child keeps its outcome. Raises ``UsageError`` if the task cannot go back to that step.
         ``from_step`` also continues a task that is held because another caller has had its lock.
 
-        If steps have handled the failure, a warning names them: the task continues as if they had undone nothing.
+        It is refused if the task has undos, or if a ``once`` or child has handled the failure after an earlier one.
+        If only steps have handled it, a warning names them: the task continues as if they had undone nothing.
         """
         if from_step is None:
             await self._request("retry", by)
@@ -663,6 +665,8 @@ class TaskHandle(Generic[Result]):
     async def _command(self, command: Command, what: str) -> None:
         source = self._history.source
         assert source is not None
+        if refusal := reversal_refusal(self.known, command):
+            raise refusal
         with self._errors():
             await self._tasks.store.command(source, self.known, command, what)
         # The command has taken effect. An error of this read would make the caller believe that it has not.

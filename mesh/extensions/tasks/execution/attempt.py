@@ -38,7 +38,7 @@ from gossamer.mesh.extensions.tasks.execution.attempt_parts import (
 )
 from gossamer.mesh.extensions.tasks.execution.call_order import CallOrder
 from gossamer.mesh.extensions.tasks.execution.cleanup import BEGAN_AFTER, CLEANUP_S, WITH_CLEANUP, Cleanup
-from gossamer.mesh.extensions.tasks.execution.ownership import Ownership
+from gossamer.mesh.extensions.tasks.execution.ownership import ONCE_S, Ownership
 from gossamer.mesh.extensions.tasks.execution.pace import SAME_MS
 from gossamer.mesh.extensions.tasks.execution.replay import STEP_CHARS_MAX, Activity, Interruption, Operation
 from gossamer.mesh.extensions.tasks.execution.scheduler import Scheduler, Scope, Timer
@@ -56,7 +56,6 @@ if TYPE_CHECKING:
     from gossamer.mesh.extensions.consensus.recipes.lock import Lock
 
 UNWIND_S = 1.0  # for a function that may run no further step
-ONCE_S = 3600.0  # a replay waits this long for a running ``once``, which may need a branch that is blocked; a guess
 SUSPEND_S = 0.002  # a slot is given back when nothing has computed for this long
 SLOW_WRITE_S = 1.0  # a write that takes longer counts as a wait
 
@@ -219,13 +218,14 @@ class RunningAttempt:
                 await self.own.wait(lambda: not self.cleanup.is_running)
             self._close()
             if self.branches:
-                await self._end_branches()
+                await self.cleanup.cancel_branches()
+                await self.own.wait(lambda: not self.cleanup.ending_branches(), UNWIND_S)
         finally:
             self._close()
             if self.leases is not None:
                 self.leases.close()
             self._scope.close()
-            for task in (main, *self.branches.values()):
+            for task in (main, *self.cleanup.ending_branches()):
                 task.cancel()
             if not main.done():
                 # A function that ignores its cancel still computes, so it counts towards ``max_concurrency``.
@@ -310,24 +310,6 @@ class RunningAttempt:
             if timer is not None:
                 timer.cancel()
 
-    async def _end_branches(self) -> None:
-        """Cancel the operations that are still open after the function has ended."""
-        if self.why is None and self.end.error is not None and self.status.is_in_saga:
-            # A step that is cut short may have a request on its way, which the undos would overtake.
-            await self.own.wait(lambda: not self.cleanup.running_steps(), self.own.grace_s)
-            self.cleanup.warn_of_running_steps()
-        # A ``once`` that is cut short is uncertain, so it gets time to finish.
-        shielded = {task for operation, task in self.branches.items() if operation.is_in_once and self.why is None}
-        # Nested operations share a branch, which is cancelled once. Unlike a set, a dict has a reproducible order.
-        for task in dict.fromkeys(self.branches.values()):
-            if task not in shielded:
-                task.cancel()
-        await self.own.wait(lambda: not self._has_once(), CLEANUP_S if shielded else 0.0)
-        for task in dict.fromkeys(self.branches.values()):
-            if task in shielded:
-                task.cancel()
-        await self.own.wait(lambda: not self.branches, UNWIND_S)
-
     def _has_once(self) -> bool:
         return any(operation.is_once for operation in self.branches)
 
@@ -343,6 +325,7 @@ class RunningAttempt:
             return
         if is_forced:
             self._interrupt(why, Phase.SKIPPING_CLEANUP, UNWIND_S)
+            self.own.cut_onces()
             return
         # A second cancel would end the clean-up. Only a change of owner may do that, since the next one continues it.
         if self.why is not None and why in WITH_CLEANUP:
@@ -432,7 +415,7 @@ class RunningAttempt:
         return any(operation.was_paused and operation.order is order for operation in self.branches)
 
     def replay_soon(self) -> None:
-        """End the attempt as soon as no ``once`` runs, which would become uncertain.
+        """End the attempt as soon as no ``once`` runs, which may need a branch that is blocked.
 
         The function may be on a path that a replay does not take. So its calls and cancels block until then, and are
         not recorded.
@@ -508,7 +491,8 @@ class RunningAttempt:
         task = asyncio.current_task()
         assert task is not None
         handles_error = handles_error or task in self._scope.handlers
-        operation = Operation(name, STEP.get(), is_cleanup, handles_error)
+        step = STEP.get()
+        operation = Operation(name, step, is_cleanup, handles_error or (step is not None and step.handles_error))
         self._check(operation)
         self.calls.errors.begin(operation)
         self.branches[operation] = task
@@ -531,7 +515,7 @@ class RunningAttempt:
             self.leases.on_outcome(operation)
         del self.branches[operation]
         self.activity.change(operation, is_open=False)
-        if operation.has_run_once:
+        if operation.has_run_once or self.is_plain:
             self.cleanup.on_progress()
         self.update()
         # ``notify`` tests every waiter, and only in these cases can one be waiting for the end of an operation.
@@ -574,8 +558,7 @@ class RunningAttempt:
         # The thread of a plain step outlives its timeout, and must not begin new work.
         if operation.is_in_ended_try:
             raise asyncio.CancelledError("the step that makes this call was interrupted")
-        # A ``once`` gets time to finish after the function has returned, and may need further calls for that.
-        if self.why is None and (not self.is_closed or operation.is_in_once):
+        if (self.why is None and (not self.is_closed or operation.is_once)) or self.cleanup.serves_once(operation):
             return
         if not self.cleanup.admit(operation):
             raise asyncio.CancelledError(f"the attempt has ended: {self.why or 'its function returned'}")
@@ -719,7 +702,7 @@ class RunningAttempt:
             # This work may follow from that cancel. If a crash lost the entry, a replay would take the other path too.
             await self.written(operation, self.calls.cancel_write)
         # A pause can come during the wait for a slot, and the slot is given back during a pause.
-        while self._is_held(operation) or not self.own.has_slot:
+        while self._is_held(operation) or not (self.own.has_slot or self.is_closed):
             if self._is_held(operation):
                 operation.was_paused = True
             await self.wait(operation, lambda: not self._is_held(operation))

@@ -53,7 +53,7 @@ class Phase(Enum):
     clean-up would undo work that the next replay considers done."""
 
     CLOSED = auto()
-    """The function has ended, or its time after an interruption is over. Only an open ``once`` may still finish."""
+    """The function has ended, or its time after an interruption is over. Only a running ``once`` continues."""
 
 
 class AttemptCalls:
@@ -151,6 +151,7 @@ class AttemptEnd:
         self.unfit = ""  # why the code here cannot continue the task
         self.cleanups: list[str] = []  # the operations that its clean-up has begun
         self.handlers: dict[str, int] = {}  # the calls that handle an error or a timeout, with their numbers
+        self.last_ordinary_call = 0  # the number of the last other call of the function itself, outside of branches
         self.interrupted: list[str] = []  # the calls in which a cancel has arrived
         self.left_out: list[str] = []  # steps that were refused after a cancel
         self.cut_short = ""  # the last call of the clean-up that the function has cancelled

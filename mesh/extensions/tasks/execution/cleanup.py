@@ -14,14 +14,14 @@ from typing import Any, Protocol
 from gossamer.mesh.base.loggers import escaping_logger
 from gossamer.mesh.extensions.tasks.execution.attempt_parts import AttemptCalls, AttemptEnd, Phase, StateRecorder
 from gossamer.mesh.extensions.tasks.execution.cleanup_replay import CleanupReplay
-from gossamer.mesh.extensions.tasks.execution.ownership import Ownership
+from gossamer.mesh.extensions.tasks.execution.ownership import ONCE_S, Ownership
 from gossamer.mesh.extensions.tasks.execution.replay import Interruption, Operation
 from gossamer.mesh.extensions.tasks.execution.scheduler import Scheduler
 from gossamer.mesh.extensions.tasks.execution.time_limits import TimeLimits
 from gossamer.mesh.extensions.tasks.journal.operation_names import shown_names
 from gossamer.mesh.extensions.tasks.journal.status import Outcome, Status
 
-CLEANUP_S = 10.0  # for a clean-up outside of its calls, and for a ``once`` that outlives its attempt
+CLEANUP_S = 10.0  # for a clean-up outside of its calls, and for a ``once`` that is open when the function ends
 CLEANUP_MAX_S = 3600.0  # for a whole clean-up
 WITH_CLEANUP = ("canceled", "timeout")  # the interruptions after which the function gets ``CLEANUP_S``
 
@@ -36,6 +36,7 @@ class Interruptible(Protocol):
 
     own: Ownership
     main: asyncio.Task[Any] | None
+    is_plain: bool
     phase: Phase
     why: Interruption | None
     branches: dict[Operation, asyncio.Task[Any]]
@@ -61,7 +62,7 @@ class Cleanup:
         self.replay: CleanupReplay = CleanupReplay(self._status, self._loop.time(), first.replay if first else None)
         self._idle_limit: TimeLimits | None = None  # for the time outside of calls
         self._end_timer: asyncio.TimerHandle | None = None  # limits the replay, and then the interrupted function
-        self._once_timer: asyncio.TimerHandle | None = None  # ends the grace of a ``once`` after a cancel,
+        self._once_timer: asyncio.TimerHandle | None = None  # ends the wait for a ``once`` after a cancel,
         self._force_timer: asyncio.TimerHandle | None = None  # and after a forced one
         self._step_timer: asyncio.TimerHandle | None = None  # set during the grace of a saga's steps after a cancel
         self._warning_timer: asyncio.TimerHandle | None = None
@@ -90,6 +91,8 @@ class Cleanup:
             end.cleanups.append(operation.name)
         if operation.is_cleanup or operation.handles_error:
             end.handlers[operation.name] = operation.number
+        elif operation.parent is None and (self._attempt.is_plain or asyncio.current_task() is self._attempt.main):
+            end.last_ordinary_call = operation.number
         self.replay.on_call(operation, is_interrupted=self._attempt.why is not None)
         self._count_idle_time()
         self.on_progress()
@@ -118,6 +121,8 @@ class Cleanup:
         if self._attempt.phase is Phase.REPLAYING:
             self._stop_timers()
             seconds = self.replay.patience_s(self._attempt.branches, self._loop.time())
+            if self._is_between_calls:
+                seconds = max(seconds, ONCE_S if self.replay.shielded else CLEANUP_S)
             self._end_timer = self._loop.call_later(seconds, self._end_replay)
 
     def on_interrupt(self, seconds: float) -> None:
@@ -153,15 +158,15 @@ class Cleanup:
         has_time = attempt.why in WITH_CLEANUP and not attempt.end.is_out_of_time
         return has_time and any(operation.is_cleanup and operation.name for operation in attempt.branches)
 
-    def running_steps(self) -> list[str]:
+    def _running_steps(self) -> list[str]:
         """Return the steps that run code of their own. One that has called the context counts as what it has called."""
         calls = self._attempt.branches
-        return [call.name for call in calls if call.is_trying and not (call.is_once or call.children or call.waits)]
+        return [call.name for call in calls if call.is_trying and not (call.is_in_once or call.children or call.waits)]
 
-    def warn_of_running_steps(self) -> None:
+    def _warn_of_running_steps(self) -> None:
         """Name the steps of a saga that have used up their grace. The undos still wait for those in threads."""
         in_threads = self._attempt.scheduler.stopwatch.in_threads
-        if names := shown_names(name for name in self.running_steps() if name not in in_threads):
+        if names := shown_names(name for name in self._running_steps() if name not in in_threads):
             text = (
                 "the step %s of the task %s is interrupted after %g s, so a request that it sent may arrive after "
                 "its undo. Make it a `once` step, for which undos wait longer"
@@ -192,6 +197,36 @@ class Cleanup:
             attempt.end.left_out.append(operation.name)
         return attempt.phase is Phase.CLEANING_UP and operation.is_cleanup and is_admitted
 
+    def serves_once(self, operation: Operation) -> bool:
+        """Return whether a running ``once`` needs ``operation`` to reach its end, and this node can still record it."""
+        return operation.is_called_by_once and self._attempt.why in (None, *WITH_CLEANUP)
+
+    # -- after the end of the function -------------------------------------------------------------------------------
+
+    def ending_branches(self) -> list[asyncio.Task[Any]]:
+        """Return the branches that end with the attempt. Nested operations share one, which is cancelled once."""
+        branches = self._attempt.branches
+        return list(dict.fromkeys(task for call, task in branches.items() if not self.serves_once(call)))
+
+    async def cancel_branches(self) -> None:
+        """Cancel the operations that are still open."""
+        attempt = self._attempt
+        calls = attempt.branches
+        if attempt.why is None and attempt.end.error is not None and self._status.is_in_saga:
+            # A step that is cut short may have a request on its way, which the undos would overtake.
+            await self._own.wait(lambda: not self._running_steps(), self._own.grace_s)
+            self._warn_of_running_steps()
+        awaiting_once = {task for call, task in calls.items() if call.is_once and attempt.why is None}
+        for task in self.ending_branches():
+            if task not in awaiting_once:
+                task.cancel()
+        if awaiting_once:
+            # If a ``once`` ends soon, callers see its outcome together with the end of the task.
+            await self._own.wait(lambda: not any(call.is_once for call in calls), CLEANUP_S)
+            for task in self.ending_branches():
+                if task in awaiting_once:
+                    task.cancel()
+
     # -- where an operation stops during the replay ------------------------------------------------------------------
 
     def consider_fast_forward(self, operation: Operation) -> None:
@@ -221,7 +256,7 @@ class Cleanup:
 
     async def stop_for_cancel(self, operation: Operation) -> None:
         """Wait for the interruption, which comes at once unless a call beside ``operation`` is shielded from it."""
-        if operation.is_in_once or not (self._shields_once() or self._shields_step()):
+        if not (self._shields_once() or self._shields_step()):
             self._attempt.interrupt("canceled")
         await self._loop.create_future()
 
@@ -232,29 +267,41 @@ class Cleanup:
         self.replay.since = self._loop.time()
         if attempt.phase is Phase.RUNNING:
             attempt.phase = Phase.REPLAYING
-            if self._status.is_in_saga and self.running_steps():
+            if self._status.is_in_saga and self._running_steps():
                 # A step that is cut short may have a request on its way, which the undos would overtake.
                 self._step_timer = self._loop.call_later(self._own.grace_s, self._end_grace_of_steps)
-        if self._shields_once() and self._status.is_in_saga:
-            # An undo must not overtake the effect. And if this is its last ``once``, the task completes.
-            self._once_timer = self._loop.call_later(CLEANUP_MAX_S, attempt.interrupt, "canceled")
+        if self._shields_once():
+            # A clean-up must not overtake the effect. And if the function then returns, the task completes.
+            self._once_timer = self._loop.call_later(ONCE_S, self._end_wait_for_once)
             self._warn_after(CLEANUP_S)
-        elif self._shields_once():
-            self._once_timer = self._loop.call_later(self._own.grace_s, attempt.interrupt, "canceled")
-            attempt.report_cancel()
         elif self._shields_step():
             attempt.report_cancel()
         elif self.replay.unreached:
             # A cancel now would miss the ``finally`` blocks of each ``try`` that the replay has yet to enter.
             self.on_progress()
+        elif self._is_between_calls:
+            attempt.report_cancel()
+            self.on_progress()
         else:
             attempt.interrupt("canceled")
+
+    @property
+    def _is_between_calls(self) -> bool:
+        """Whether a cancel cannot reach the thread of a plain function, which may still return before its next call."""
+        attempt = self._attempt
+        is_canceled = self.replay.interruption == "canceled" and not self.replay.is_at_new_work
+        return is_canceled and attempt.is_plain and not attempt.branches
+
+    def _end_wait_for_once(self) -> None:
+        if self._attempt.why is None:
+            self._attempt.interrupt("canceled")
+            self._own.cut_onces()
 
     def _end_grace_of_steps(self) -> None:
         is_waiting = self._shields_step()
         self._step_timer = None
         if is_waiting:
-            self.warn_of_running_steps()
+            self._warn_of_running_steps()
             self._end_replay()
 
     def _end_replay(self) -> None:
@@ -283,7 +330,7 @@ class Cleanup:
         return self._attempt.why is None and any(call.has_run_once and not self._is_withheld(call) for call in calls)
 
     def _shields_step(self) -> bool:
-        return self._step_timer is not None and self._attempt.why is None and bool(self.running_steps())
+        return self._step_timer is not None and self._attempt.why is None and bool(self._running_steps())
 
     def _skip(self) -> None:
         attempt = self._attempt
@@ -339,6 +386,9 @@ class Cleanup:
             # period after the majority has returned.
             self._end_timer = self._loop.call_later(CLEANUP_S, self._on_time_over, is_cut_off)
         else:
+            if any(operation.is_cleanup and operation.is_once for operation in self._attempt.branches):
+                # It has had its hour.
+                self._own.cut_onces()
             self._attempt.give_up()
 
     def _stop_timers(self) -> None:

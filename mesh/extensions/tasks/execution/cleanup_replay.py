@@ -35,6 +35,9 @@ class CleanupReplay:
         self.unreached = "" if status.is_bare else status.operations.frontier
         self.is_at_new_work = False  # a branch has come to new work
 
+        # An earlier owner has interrupted the function, so it is too late for a result.
+        self._was_interrupted = status.is_over or (not status.is_bare and bool(status.commands.cleanup_calls))
+
         # What a second attempt needs to know of this one.
         self.shielded = ""  # a ``once`` whose result the function has got after a cancel
         self.interrupted_handler = False  # one of ``_interrupted_calls`` was handling an error
@@ -101,10 +104,9 @@ class CleanupReplay:
         return not is_early
 
     def needs_second(self, why: Interruption | None, status: Status) -> bool:
-        """Whether a clean-up may have been missed: by entering ``finally``, or returning after a shielded ``once``."""
+        """Whether a clean-up may have been missed: by entering ``finally``, or by returning before an interruption."""
         if self._is_second or status.request.is_forced:
             return False
         if why is None:
-            # A function with undos needs no ``except`` to be undone, so its return stands.
-            return bool(self.shielded) and not status.has_undos
+            return bool(self.shielded) and self._was_interrupted and not status.has_undos
         return why == "canceled" and bool(self._interrupted_calls)

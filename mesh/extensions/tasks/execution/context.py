@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from contextvars import ContextVar
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, TypedDict, TypeVar, Unpack, cast, overload
@@ -17,11 +18,11 @@ from gossamer.mesh.base.loggers import escaping_logger
 from gossamer.mesh.core import function_threads as threads
 from gossamer.mesh.core.blocking import Blocking
 from gossamer.mesh.extensions.agents.task_function import BaseTaskContext
+from gossamer.mesh.extensions.agents.waiting import CURRENT_TRY
 from gossamer.mesh.extensions.tasks.api.handle import TaskHandle
 from gossamer.mesh.extensions.tasks.execution import operations
 from gossamer.mesh.extensions.tasks.execution.attempt import STEP, AttemptLeases, RunningAttempt
 from gossamer.mesh.extensions.tasks.execution.call_digests import child_call, once_call, question_call
-from gossamer.mesh.extensions.tasks.execution.call_sites import current_site
 from gossamer.mesh.extensions.tasks.execution.child_handle import ChildHandle
 from gossamer.mesh.extensions.tasks.execution.children import Children
 from gossamer.mesh.extensions.tasks.execution.forgotten import Answer
@@ -30,7 +31,7 @@ from gossamer.mesh.extensions.tasks.execution.names import SleepSite, site_of
 from gossamer.mesh.extensions.tasks.execution.progress import ProgressReports
 from gossamer.mesh.extensions.tasks.execution.replay import Operation
 from gossamer.mesh.extensions.tasks.execution.signals import Receive
-from gossamer.mesh.extensions.tasks.execution.step import Step, node_method
+from gossamer.mesh.extensions.tasks.execution.step import Step
 from gossamer.mesh.extensions.tasks.execution.step_options import Policy, StepOptions, Steps, policy_of
 from gossamer.mesh.extensions.tasks.execution.undo import record_undo
 from gossamer.mesh.extensions.tasks.journal import submission, values
@@ -48,6 +49,9 @@ STEPS_WARNED = 10_000  # a task with this number of operations gets the advice t
 
 T = TypeVar("T")
 Pending = Coroutine[Any, Any, Any]
+
+_LAST_UNDO: ContextVar[object] = ContextVar("gossamer.last_undo", default=None)
+"""A token for the last call of ``undo`` in this branch, or in the one that has started it."""
 
 log = escaping_logger("gossamer.tasks")
 
@@ -94,6 +98,7 @@ class TaskContext(BaseTaskContext, Steps):
         self.epoch: int = attempt.own.epoch
         self._restored = restored
         self._is_restored_read = False
+        self._open_undos: dict[object, Operation | None] = {}  # those without an effect yet, with the calling step
         self._patches = {} if status.is_bare else dict(status.operations.patches)
 
     @property
@@ -131,8 +136,8 @@ class TaskContext(BaseTaskContext, Steps):
           A longer one stays as it is. A step that raises ``RetryAfter`` sets its next pause itself.
           With ``retry_for`` and no ``retries``, jitter shortens the fifth and later pauses by up to half.
         - ``fatal``: classes of errors after which the step is not tried again.
-        - ``process``: run each try in a new process, which is killed at the ``timeout``, at a cancel, and with the
-          node. The function and its arguments are pickled, and can use neither ``ctx`` nor the node.
+        - ``process``: run each try in a new process, which is killed at the ``timeout``, with the node, and at a cancel
+          unless it is a ``once``. The function and its arguments are pickled, and can use neither ``ctx`` nor the node.
 
         The ``timeout`` includes waits and pauses, and begins anew after a restart. A ``once`` that exceeds it is
         ``Uncertain``. A thread cannot be interrupted, so without ``process`` the next try waits until it has returned.
@@ -252,14 +257,16 @@ class TaskContext(BaseTaskContext, Steps):
             handle = ChildHandle[Any](children, operation.name, returns, join, record, record_signal)
             return Blocking(handle, threads.RunningLoop()) if is_in_thread else handle
 
+        self._take_undo()
         call = child_call(prepared.name, arguments)
         return self._operate(prepared.name if name is None else name, submit, arguments, call)
 
     def undo(self, name: str, task: str | Callable[..., Any], arguments: Any = None) -> Coroutine[Any, Any, None]:
         """Record that ``task`` has to run with ``arguments`` if this task fails or is canceled.
 
-        Call it before the effect that it undoes. ``task`` is a name, or a function with ``@agent.task``. It must be
-        repeatable, and tolerate an effect that never happened. Each undo of a task has its own ``name``.
+        Call it directly before its effect, which is the next step, ``once`` or child. ``task`` is a name, or a function
+        with ``@agent.task``. It must be repeatable, and tolerate an effect that never happened. Its steps are tried for
+        seven days by default. Each undo of a task has its own ``name``.
 
         The undos run after the end of this task and its children, in reverse order and one at a time. The task cannot
         be retried then. Success and ``cancel(force=True)`` discard them.
@@ -279,7 +286,16 @@ class TaskContext(BaseTaskContext, Steps):
                 raise refusal
             await record_undo(attempt, operation, self._children(), name, prepared)
 
+        token = object()
+        self._open_undos[token] = STEP.get()
+        _LAST_UNDO.set(token)
         return self._operate(lambda: attempt.calls.names.use(f"undo({name})", STEP.get(), is_timer=True), record)
+
+    def _take_undo(self) -> bool:
+        """Return whether the step, ``once`` or child that the caller begins now is the effect of an undo."""
+        token = _LAST_UNDO.get()
+        # An undo in a step does not count outside of it, since a replay skips that call.
+        return token in self._open_undos and self._open_undos.pop(token) is STEP.get()
 
     def _join(self, child: str, prepared: Submission, returns: Any) -> Pending:
         def work(operation: Operation) -> Pending:
@@ -549,6 +565,9 @@ class TaskContext(BaseTaskContext, Steps):
             )
 
         step = STEP.get()
+        if step is not None and (this_try := CURRENT_TRY.get()) is not None and this_try is not step.valid_try:
+            # This is work that a failed try has left behind. Its value belongs to no result.
+            return
         step_try = None if step is None else StepTry(step.name, step.try_position)
 
         def report(reports: ProgressReports) -> None:
@@ -588,15 +607,10 @@ class TaskContext(BaseTaskContext, Steps):
                 f"{name!r:.80}, {function!r:.80}"
             )
 
-        # Any other function may have had an effect before its call is refused.
-        can_withdraw = is_once and node_method(function) == "call"
-        origins = self._attempt.scheduler.origins
-        called_at = current_site(origins) if can_withdraw else None
+        has_undo = self._take_undo()
 
         def work(operation: Operation) -> Pending:
-            # The call may be awaited in another place.
-            sites = (called_at, current_site(origins)) if can_withdraw else ()
-            return Step(self._attempt, operation, function, arguments, named, policy, sites).result(is_once=is_once)
+            return Step(self._attempt, operation, function, arguments, named, policy, has_undo).result(is_once=is_once)
 
         call = once_call(function, arguments, named) if is_once else None
         return self._operate(name, work, (arguments, named), call)
@@ -617,8 +631,6 @@ class TaskContext(BaseTaskContext, Steps):
         # Only a function that has read its checkpoint can skip the first use of a name: see ``name_reuse``.
         digest = digest_of(arguments) if self._is_restored_read else None
         handles_error = sys.exception() is not None
-        if call is not None and handles_error:
-            call = replace(call, handles_error=True)
         run = partial(self._run, name, work, digest=digest, call=call, handles_error=handles_error)
         # This is decided now: the coroutine may run in another asyncio task, which sees no exception being handled.
         is_cleanup = attempt.why is not None and attempt.cleanup.includes(sys.exception(), STEP.get())
@@ -670,7 +682,7 @@ class TaskContext(BaseTaskContext, Steps):
         if len(attempt.calls.names) == STEPS_WARNED:
             log.warning("the task %s has %d steps: save checkpoints to shorten its replay", self.id, STEPS_WARNED)
         with attempt.operation(key, is_cleanup=is_cleanup, handles_error=handles_error) as operation:
-            operation.call = call
+            operation.call = replace(call, handles_error=True) if call and operation.handles_error else call
             try:
                 return await attempt.recorded(operation, work(operation))
             except BaseException:

@@ -1,4 +1,4 @@
-"""The resources of a node that runs a task: its journal, a concurrency slot, and threads that outlived their calls."""
+"""The resources of a node that runs a task: its journal, a concurrency slot, and work that outlives its call."""
 
 from __future__ import annotations
 
@@ -24,6 +24,7 @@ from gossamer.transport.tasks import resolve_if_pending
 
 PRELOADED_BYTES_MAX = 64 << 20  # size of the results that one task holds in memory for its replay
 AGAIN_S = 1.0  # between tries to load a value whose keepers are unreachable
+ONCE_S = 3600.0  # the longest that a cancel, a move or an undo waits for a ``once`` or a thread; a guess
 QUEUED_S = 1.0  # a longer wait for a slot is recorded, so that other nodes can give it as the reason
 
 
@@ -54,10 +55,13 @@ class Ownership:
         self.is_leaving = False  # the task moves at its next safe point
         self.must_stop = False  # the task moves at once
         self.threads: dict[object, asyncio.Future[Any]] = {}  # that still run, by the ``name`` of ``hold_slot``
+        self.onces: dict[str, asyncio.Task[None]] = {}  # the functions of those that run, whether awaited or not
+        self.has_cut_onces = False
         self.once_results: list[StepCompleted] = []  # those that a majority may lack
+        self.late_results: list[StepCompleted] = []  # those that this journal can no longer take
         self.is_regaining_locks = False  # from the takeover of a lock's holder until its first new work under that lock
         self.is_simulated = False
-        self.grace_s = 0.0  # for a running ``once`` after a cancel
+        self.grace_s = 0.0  # for a running ``once`` after a forced cancel, and for the steps of a saga
         self._slots = slots
         self._has_met_limit = False  # a rate limit, since the task last got a slot
         self._is_queued = False  # as last recorded
@@ -89,9 +93,20 @@ class Ownership:
 
     def keep_once_result(self, entry: StepCompleted) -> None:
         """Remember a result that is about to be written, in case another node has taken the task over."""
+        if self.journal.is_lost:
+            self.late_results.append(entry)
+            return
         if not self.journal.backlog:
             self.once_results.clear()
         self.once_results.append(entry)
+
+    def cut_onces(self) -> None:
+        """Cancel the function of each running ``once``, which is then uncertain. Nothing waits for it any more."""
+        self.has_cut_onces = True
+        for running in self.onces.values():
+            running.cancel()
+        self.onces.clear()
+        self.notify()
 
     # -- waiting -----------------------------------------------------------------------------------------------------
 
@@ -142,7 +157,8 @@ class Ownership:
         """
         if self.has_slot:
             return
-        if force or self.is_leaving:
+        # A ``once`` that has outlived its call may hold the last slot, and may need the task to go on.
+        if force or self.is_leaving or not self.threads.keys().isdisjoint(self.onces):
             self._slots.withdraw(self._on_slot)
             self._slots.take()
             self._on_slot()

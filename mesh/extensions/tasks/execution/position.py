@@ -23,7 +23,9 @@ class ReplayPosition:
         records = status.call_records
         self.seen = 0  # the position of the outcome that the function has seen last
         self._recorded = status.count
-        self._last = max([status.checkpoint.position, *(outcome.position for outcome in status.outcomes.values())])
+        # The function never sees the outcome of a ``once`` that has outlived its call.
+        seen = (outcome for name, outcome in status.outcomes.items() if name not in status.operations.cancelled)
+        self._last = max([status.checkpoint.position, *(outcome.position for outcome in seen)])
         self._reached = 0.0  # the highest position of a replayed outcome
         self._reopened = status.operations.reopened - status.outcomes.keys()
         waits = {status.operations.frontier, *records.last_waits} - {""}

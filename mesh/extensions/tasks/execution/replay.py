@@ -70,6 +70,7 @@ class Operation:
     awaits_branches: bool = False  # it waits for other branches to repeat their recorded calls
     scope: Scope | None = None  # of its current try
     try_began: float = 0.0
+    valid_try: object = None  # its current try as in ``CURRENT_TRY``, unless that has failed
     try_position: int = 0  # see ``StepTry``
     number: int = 0  # operations are numbered from 1 as they begin
     waits: int = 0  # above 0 while it waits for something other than its own function
@@ -86,7 +87,11 @@ class Operation:
     @property
     def is_in_once(self) -> bool:
         """Whether it is a running ``once``, or was called by one."""
-        return self.is_once or (self.parent is not None and self.parent.is_in_once)
+        return self.is_once or self.is_called_by_once
+
+    @property
+    def is_called_by_once(self) -> bool:
+        return self.parent is not None and self.parent.is_in_once
 
     @property
     def is_in_ended_try(self) -> bool:

@@ -7,6 +7,7 @@ taken over writes neither, nor does one whose node stops while the task is parke
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import traceback
 from collections.abc import Awaitable, Sequence
 from functools import lru_cache
@@ -24,18 +25,19 @@ from gossamer.mesh.core.extension import Context
 from gossamer.mesh.core.function_threads import HERE
 from gossamer.mesh.core.node import CoreNode
 from gossamer.mesh.extensions.agents.parameters import ArgumentsRefused
-from gossamer.mesh.extensions.agents.task_function import TaskFunction, choose
+from gossamer.mesh.extensions.agents.task_function import RETRIES, TaskFunction, choose
 from gossamer.mesh.extensions.audit.extension import AuditExtension
 from gossamer.mesh.extensions.storage.errors import KeepersUnreachable, UnknownRecord
 from gossamer.mesh.extensions.tasks.execution import end_notes
 from gossamer.mesh.extensions.tasks.execution.arguments import read_arguments
 from gossamer.mesh.extensions.tasks.execution.attempt import SLOW_WRITE_S, UNWIND_S, RunningAttempt
 from gossamer.mesh.extensions.tasks.execution.children import BACKOFF_STREAM, Children, EngineAccess
-from gossamer.mesh.extensions.tasks.execution.cleanup import CLEANUP_MAX_S, CLEANUP_S
+from gossamer.mesh.extensions.tasks.execution.cleanup import CLEANUP_S
 from gossamer.mesh.extensions.tasks.execution.context import TaskContext, new_leases
-from gossamer.mesh.extensions.tasks.execution.ownership import Ownership
+from gossamer.mesh.extensions.tasks.execution.ownership import ONCE_S, Ownership
 from gossamer.mesh.extensions.tasks.execution.parking import Parking
-from gossamer.mesh.extensions.tasks.execution.replay import STEP_CHARS_MAX, bounded_names
+from gossamer.mesh.extensions.tasks.execution.replay import RETRY_MAX_S, STEP_CHARS_MAX, bounded_names
+from gossamer.mesh.extensions.tasks.execution.step_options import UNDO_RETRY_S
 from gossamer.mesh.extensions.tasks.execution.takeover import Quarantine, grace_left_s, is_suspect, may_be_blocked
 from gossamer.mesh.extensions.tasks.execution.tracebacks import log_fields, traceback_of
 from gossamer.mesh.extensions.tasks.journal import failures, values
@@ -56,6 +58,7 @@ from gossamer.mesh.extensions.tasks.journal.errors import HOW_TO_RESOLVE, Fatal,
 from gossamer.mesh.extensions.tasks.journal.large_values import large_of
 from gossamer.mesh.extensions.tasks.journal.logs import audit_end, log_end
 from gossamer.mesh.extensions.tasks.journal.operation_names import NAMES_SHOWN, shown_names
+from gossamer.mesh.extensions.tasks.journal.refusals import compensations
 from gossamer.mesh.extensions.tasks.journal.spans import task_span
 from gossamer.mesh.extensions.tasks.journal.status import Status
 from gossamer.mesh.extensions.tasks.journal.submission import encoded
@@ -240,6 +243,9 @@ class TaskRun:
         if function is None:
             return
         self._journal.is_exclusive = function.exclusive
+        if self.status.task.role == "undo" and function.retries == RETRIES:
+            # An undo persists also if it calls its service outside of steps.
+            function = dataclasses.replace(function, retries=round(UNDO_RETRY_S / RETRY_MAX_S))
         try:
             recorded = await self._load(self._stored_arguments())
             defaults = (
@@ -348,26 +354,37 @@ class TaskRun:
         elif entry.state == "failed":
             # Another node counts ``keep`` from this time. A wrong clock here must not shorten the time for a retry.
             entry = replace(entry, at_ms=await self.own.clock.now_ms())
-        if isinstance(entry, Ended) and entry.state != "completed" and self.own.threads and self.status.is_in_saga:
-            entry = await self._outlast_threads(entry)
+        if self.own.onces or self.own.threads:
+            entry = await self._outlast_work(entry)
         await self._write_end(entry)
 
-    async def _outlast_threads(self, end: Ended) -> Ended:
-        """Show ``end``, and return the entry that lets the undos begin. They must not overtake a thread's effect."""
+    async def _outlast_work(self, end: Ended | Released) -> Ended | Released:
+        """Wait for the work that has outlived its call, and return the last entry. Callers see a failure meanwhile.
 
-        def may_begin() -> bool:
-            return not self.own.threads or self.status.request.is_forced
-
-        self.own.give_slot()
-        # The thread of a plain function only has to unwind, which is not worth a second entry.
-        if await self.own.wait(may_begin, UNWIND_S):
+        No undo may overtake the effect of a ``once`` or a thread, and a retry or the next owner needs the outcome.
+        """
+        own = self.own
+        status = self.status
+        is_complete = isinstance(end, Ended) and end.state == "completed"
+        if is_complete and status.task.role != "in saga":
             return end
-        if not self.status.is_over:
-            await self._write_end(replace(end, is_cleaning_up=True))
-            end = end if end.state == "canceled" else Ended("failed", end.at_ms)
-        self._journal.watch()
-        if not await self.own.wait(may_begin, CLEANUP_MAX_S):
-            log.warning("the undos for the task %s begin while one of its threads still runs", self.status.id)
+        awaits_threads = status.is_in_saga and isinstance(end, Ended)
+
+        def is_over() -> bool:
+            has_work = own.onces or (awaits_threads and own.threads)
+            return not has_work or own.has_cut_onces or self.status.request.is_forced
+
+        own.give_slot()
+        # The thread of a plain function only has to unwind, which is not worth a second entry.
+        if not await own.wait(is_over, UNWIND_S):
+            # The retry of a parent continues a child as soon as that shows its end.
+            if isinstance(end, Ended) and not (is_complete or self.status.is_over or self.status.request.is_resumable):
+                await self._write_end(replace(end, is_cleaning_up=True))
+                end = end if end.state == "canceled" else Ended("failed", end.at_ms)
+            self._journal.watch()
+            if not await own.wait(is_over, ONCE_S):
+                log.warning("the task %s ceases to wait for a `once` or a thread after an hour", self.status.id)
+        own.cut_onces()
         return end
 
     async def _show_end(self) -> None:
@@ -558,8 +575,12 @@ class TaskRun:
     ) -> AttemptFailed | Ended:
         """Decide whether ``error`` ends the task or only this attempt, and log it."""
         trace = traceback_of(error)
+        handlers = self._handlers_of(attempt, error)
+        reversals = [name for name in compensations(self.status) if name in handlers] if handlers else []
+        # Another attempt would continue as if the earlier work still stood.
+        retries = 0 if reversals else function.retries
         verdict = attempt.calls.errors.judge(
-            error, self.status, retries=function.retries, now_ms=now_ms, rng=self._context.rng("tasks"), trace=trace
+            error, self.status, retries=retries, now_ms=now_ms, rng=self._context.rng("tasks"), trace=trace
         )
         if not verdict.step:
             # A step has reported its own limit, which may have ended long before this replay.
@@ -573,7 +594,7 @@ class TaskRun:
             if note:
                 verdict = replace(verdict, error=f"{verdict.error}; {note}")
         if isinstance(verdict, Ended):
-            verdict = replace(verdict, cleaned_up=self._finished_cleanup(attempt, error))
+            verdict = replace(verdict, cleaned_up=shown_names([*reversals, *handlers]))
             if self.status.has_undos:
                 verdict = replace(verdict, error=verdict.error.replace(HOW_TO_RESOLVE, ""))
         log.warning(
@@ -589,14 +610,15 @@ class TaskRun:
         )
         return verdict
 
-    def _finished_cleanup(self, attempt: RunningAttempt, error: BaseException) -> str:
-        """Name the calls that may have undone work after the error, also in a failed child, which a retry continues."""
+    def _handlers_of(self, attempt: RunningAttempt, error: BaseException) -> list[str]:
+        """Return the calls that may have undone work after the error, also in a child that a retry continues."""
         status = self.status
-        origin = attempt.calls.errors.first_cause(error)
+        # If the function itself has raised it, any handler before its last ordinary call was for another error.
+        origin = attempt.calls.errors.first_cause(error) or attempt.end.last_ordinary_call
         handlers = (name for name, number in attempt.end.handlers.items() if number > origin)
         names = [name for name in handlers if name in status.onces.begun or not status.has_failed(name)]
         names += [name for name, child in status.child_records.items() if child.end and child.end.has_cleaned_up]
-        return shown_names(name for name in names if name not in status.question_records.own)
+        return [name for name in names if name not in status.question_records.own]
 
     def _canceled(self, attempt: RunningAttempt, note: str = "") -> Ended:
         """Return the end of a canceled task. It names each uncertain ``once``, whose effect a person has to check."""
@@ -677,8 +699,8 @@ class TaskRun:
             self._journal.write(None)
 
     def is_idle(self) -> bool:
-        """Return whether no attempt is running."""
-        return self.attempt is None
+        """Return whether no attempt and no ``once`` is running."""
+        return self.attempt is None and not self.own.onces
 
     def leave(self) -> None:
         """Release the task at its next safe point."""
@@ -687,7 +709,7 @@ class TaskRun:
 
     def stop(self) -> None:
         """``leave``, since this node stops. A task that only waits is left parked instead."""
-        if self.attempt is not None and not self.own.is_leaving:
+        if self.attempt is not None and not (self.own.is_leaving or self.own.onces):
             self._parked = self._parking.entry_for(self.attempt)
             if self._parked is not None:
                 # It is at a safe point already.
@@ -701,6 +723,7 @@ class TaskRun:
         self.leave()
         if self.attempt is not None:
             self.attempt.interrupt("moved")
+        self.own.cut_onces()
 
     def on_unanimous(self) -> None:
         self.own.key.settle_if_uncontested()

@@ -23,7 +23,7 @@ def running_steps(attempt: RunningAttempt) -> list[RunningStep]:
 
     def describe(step: Operation, caller: asyncio.Task[Any]) -> RunningStep:
         duration_ms = round((now - step.try_began) * 1000)
-        stack = stack_of([*awaiting_frames(caller), *in_threads.get(step, ())])
+        stack = stack_of([*awaiting_frames(attempt.own.onces.get(step.name, caller)), *in_threads.get(step, ())])
         kind = "once" if step.is_once else "step"
         return RunningStep(kind, step.name[:STEP_CHARS_MAX], now_ms - duration_ms, duration_ms, stack)
 

@@ -22,7 +22,6 @@ from typing import Any, Protocol
 from gossamer.mesh.base.own_code import is_own_code
 from gossamer.mesh.core.function_threads import run_in_executor_with_jobs
 from gossamer.mesh.extensions.tasks.execution.blocked_loop import Stopwatch
-from gossamer.mesh.extensions.tasks.execution.call_sites import CallSite, note_origin
 from gossamer.mesh.extensions.tasks.execution.pace import FunctionClock, TimerStart
 from gossamer.transport.tasks import OBSERVER, unobserved_context
 
@@ -123,7 +122,6 @@ class Scheduler:
         self.loop = asyncio.get_running_loop()
         self.hooks = LoopHooks.of(self.loop)
         self.stopwatch = Stopwatch(task_id, self.loop.time)
-        self.origins: dict[asyncio.Task[Any], CallSite] = {}  # where the branches outside of steps were created
         self._context = unobserved_context()
         self._waiting: deque[Callable[[], object]] = deque()
         self._is_probing = False
@@ -232,8 +230,6 @@ class Scope:
         branch = create(self.scheduler.stopwatch.timed(self.step, work), **options)
         self.branches[branch] = next(self._branch_numbers)
         branch.add_done_callback(self.branches.pop)
-        if not self.step:
-            note_origin(branch, self.scheduler.origins)
         if sys.exception() is not None or asyncio.current_task(self.scheduler.loop) in self.handlers:
             self.handlers.add(branch)
             branch.add_done_callback(self.handlers.discard)

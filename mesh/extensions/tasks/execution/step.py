@@ -7,6 +7,7 @@ import inspect
 import weakref
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from contextvars import copy_context
 from functools import lru_cache, partial
 from math import inf
 from types import GenericAlias
@@ -19,7 +20,6 @@ from gossamer.mesh.base.loggers import escaping_logger
 from gossamer.mesh.core.function_threads import call_as_simulated_process
 from gossamer.mesh.extensions.agents.waiting import CURRENT_TRY, CurrentTry
 from gossamer.mesh.extensions.tasks.execution.attempt import STEP, UNWIND_S, RunningAttempt
-from gossamer.mesh.extensions.tasks.execution.call_sites import CallSite
 from gossamer.mesh.extensions.tasks.execution.forgotten import is_unstarted
 from gossamer.mesh.extensions.tasks.execution.operations import REFUSAL_CHARS_MAX, outcome_of, read_value, require_kind
 from gossamer.mesh.extensions.tasks.execution.outcomes import deliver
@@ -83,11 +83,11 @@ def node_method(function: Callable[..., Any]) -> str:
 
 
 class _Withdrawn(Exception):
-    """Ends the call of a ``once`` that no provider has accepted, after a cancel. The task's function never sees it."""
+    """Ends the call of a ``once`` that no provider has accepted. The task's function never sees it."""
 
 
 class Step:
-    """One call of ``step`` or ``once``. Only a ``once`` of ``node.call`` has ``sites``, and can be withdrawn."""
+    """One call of ``step`` or ``once``. Only a ``once`` of ``node.call`` that ``has_undo`` can be withdrawn."""
 
     def __init__(
         self,
@@ -97,13 +97,13 @@ class Step:
         arguments: Sequence[Any],
         named: Mapping[str, Any],
         policy: Policy,
-        sites: Sequence[CallSite | None] = (),
+        has_undo: bool,
     ) -> None:
         self._attempt = attempt
         self._operation = operation
         self._name = operation.name
         self._policy = policy
-        self._sites = sites
+        self._has_undo = has_undo
         self._arguments = arguments
         self._named = named
         self._wanted = values.result_type(function)
@@ -118,6 +118,8 @@ class Step:
         self._error: Exception | None = None  # or raised
         self._span: Span | None = None  # of its last try
         self._last_try: CurrentTry | None = None
+        self._is_awaited = True  # the caller of a ``once`` still waits for its function,
+        self._has_ended = False  # or that has ended
         self._note = ""  # for ``Uncertain``
         self._stale_cancels = 0  # before Python 3.13 a failed ``TaskGroup`` may leave its cancel counted
         self._began_ms = 0  # start time of its last try
@@ -188,6 +190,7 @@ class Step:
         attempt = self._attempt
         operation = self._operation
         loop = asyncio.get_running_loop()
+        policy = self._policy.in_undo() if attempt.status.task.role == "undo" else self._policy
         began = loop.time()
         failed, last_try, first_ms = attempt.status.operations.failed_tries.get(self._name, (0, None, 0))
         if last_try is not None:
@@ -211,7 +214,7 @@ class Step:
             error = self._error
             if error is None:
                 return await self._record()
-            pause_s = self._policy.pause_s(error, failed, attempt.retries, loop.time() - began, attempt.own.rng)
+            pause_s = policy.pause_s(error, failed, attempt.retries, loop.time() - began, attempt.own.rng)
             if pause_s is None:
                 return await self._record()
             failed += 1
@@ -293,11 +296,15 @@ class Step:
         # Only a majority can commit the start. And the timeout of an enclosing step waits for each running ``once``,
         # so new ones could put it off for ever.
         await attempt.back_off(operation, lambda: not attempt.journal.lacks_majority() and not operation.is_in_overdue)
+        # An earlier attempt or try may have ceased to wait for it.
+        await attempt.own.wait(lambda: self._name not in attempt.own.onces)
         if self._name in attempt.status.onces.begun:
             # A majority may hold a result that this node has not seen. Only without one is the step uncertain.
             await attempt.write(operation, None, decision=True)
             if self._name in attempt.status.outcomes:
                 return attempt.status.outcomes[self._name]
+        # That write has also applied a withdrawal that was under way.
+        if self._name in attempt.status.onces.begun:
             self._error = Uncertain(self._name, self._note)
             return await self._record()
         await attempt.safe_point(operation)
@@ -310,35 +317,79 @@ class Step:
         operation.is_once = True
         operation.has_run_once = True
         attempt.end.unsure.add(self._name)
+        await self._wait_for_function()
+        if isinstance(self._error, _Withdrawn):
+            await self._withdraw()
+        return await self._record()
+
+    async def _wait_for_function(self) -> None:
+        """Run the function of a ``once`` in an asyncio task of its own, so that a cancel ends only this wait."""
+        attempt = self._attempt
+        running = start_later(self._try(), "once of a task", context=copy_context())
+        attempt.own.onces[self._name] = running
+        running.add_done_callback(self._on_function_ended)
         try:
-            await self._try()
+            await asyncio.wait((running,))
+            running.result()
         except asyncio.CancelledError:
             if self._can_be_handed_over():
                 attempt.end.unsure.discard(self._name)
                 attempt.journal.write(Cleared(self._name, "start"))
                 raise
+            if self._has_ended:
+                self._record_unawaited(running)
+            else:
+                self._is_awaited = False
+                attempt.own.hold_slot(self._name, running)
+            raise
+
+    def _on_function_ended(self, running: asyncio.Task[None]) -> None:
+        own = self._attempt.own
+        self._has_ended = True
+        # The outcome is queued first, so that it precedes the entries of whatever waits for this ``once``.
+        if not self._is_awaited:
+            self._record_unawaited(running)
+        own.onces.pop(self._name, None)
+        own.notify()
+
+    def _record_unawaited(self, running: asyncio.Task[None]) -> None:
+        """Record the end of a ``once`` that has outlived its call. The next attempt or a retry gets that outcome."""
+        attempt = self._attempt
+        own = attempt.own
+        self._operation.is_once = False
+        if running.cancelled() or running.exception() is not None:
             text = "the `once` %.200r of the task %s was interrupted, and may have had its effect"
             log.warning(text, self._name, attempt.status.id)
-            raise
-        if isinstance(self._error, _Withdrawn):
-            await self._withdraw()
-        return await self._record()
+            return
+        attempt.end.unsure.discard(self._name)
+        if attempt.status.is_finished:
+            return
+        with suppress(UnfitValue):  # it stays uncertain
+            if isinstance(self._error, _Withdrawn):
+                own.write(Cleared(self._name, "start"))
+            elif self._error is not None:
+                own.write(self._failure(self._error))
+            else:
+                own.write(self._completion())
+
+    @property
+    def _is_call(self) -> bool:
+        """Whether the function is ``node.call``. Any other may have had an effect before its call is refused."""
+        return node_method(self._function) == "call"
 
     def _can_be_handed_over(self) -> bool:
         """Return whether a stop has interrupted this ``once`` while all providers were refusing its call."""
         attempt = self._attempt
-        is_stopping = attempt.why == "moved" and attempt.own.is_leaving and attempt.status.request.do != "cancel"
-        is_refused = bool(self._sites) and self._last_try is not None and self._last_try.is_refused
+        is_stopping = attempt.why == "moved" and attempt.own.has_cut_onces and attempt.status.request.do != "cancel"
+        is_refused = self._is_call and self._last_try is not None and self._last_try.is_refused
         return is_stopping and is_refused and self._operation.parent is None and not self._operation.is_cleanup
 
     def should_withdraw(self) -> bool:
         """Return whether this ``once``, all of whose requests were refused, has to end now."""
         operation = self._operation
-        if not operation.is_once or operation.parent is not None or operation.is_cleanup:
+        if not operation.is_once or operation.is_called_by_once:
             return False
-        if self._attempt.status.request.do != "cancel":
-            return False
-        return not operation.handles_error and all(site is not None and site.is_ordinary_work() for site in self._sites)
+        return not operation.is_open or (self._attempt.status.request.do == "cancel" and not operation.is_cleanup)
 
     async def _withdraw(self) -> None:
         """Record that the ``once`` has not run, and wait for the task's interruption. This never returns."""
@@ -368,7 +419,7 @@ class Step:
             # During a freeze or a wait for a slot, another owner may have found the step uncertain and acted on that.
             # An empty write detects it. The rounds are limited, so that a slow link cannot prevent the step.
             entry = None
-        if attempt.status.request.do == "cancel" and not operation.is_cleanup:
+        if attempt.status.request.do == "cancel" and not (operation.is_cleanup or operation.is_called_by_once):
             attempt.update()
             await attempt.cleanup.stop_for_cancel(operation)
         await attempt.check(operation)
@@ -390,6 +441,7 @@ class Step:
         operation.is_trying = True
         step_token = STEP.set(operation)
         self._last_try = self._new_try()
+        operation.valid_try = self._last_try
         try_token = CURRENT_TRY.set(self._last_try)
         scope = Scope(attempt.scheduler, self._name)
         operation.scope = scope
@@ -402,6 +454,7 @@ class Step:
             self._encode(value)
         except Exception as error:  # noqa: BLE001 - it is the step's outcome
             self._error = error
+            operation.valid_try = None
             self._share_rate_limit(error)
             attempt.clear_timeout(operation.inner_order, error)
             if cancels_before == self._stale_cancels and isinstance(error, ExceptionGroup):
@@ -409,6 +462,7 @@ class Step:
         except asyncio.CancelledError as cancel:
             # This flag refuses all further calls of the step. After an interruption its clean-up may still make some.
             operation.is_cut_short = attempt.why is None
+            operation.valid_try = None
             was_cancelled = task.cancelling() > self._stale_cancels
             if was_cancelled or self._attempt.is_ending or operation.is_in_ended_try:
                 raise
@@ -438,7 +492,7 @@ class Step:
             # The timeout of an enclosing step waits for a ``once``.
             enclosing=None if operation.is_once else CURRENT_TRY.get(),
             on_provider_wait=partial(_on_provider_wait, attempt, self._name),
-            on_all_refused=partial(_on_all_refused, weakref.ref(self)) if self._sites else None,
+            on_all_refused=partial(_on_all_refused, weakref.ref(self)) if self._has_undo and self._is_call else None,
         )
 
     def _encode(self, value: Any) -> None:
@@ -547,40 +601,45 @@ class Step:
         # From here on a cancel does no harm: the write is queued before the next wait, and then continues by itself.
         operation.is_once = False
         attempt.end.unsure.discard(self._name)
-        inner = bounded_names(operation.names)
         if operation.parent is not None:
             # The timeout or the next try of an enclosing step may be waiting for this ``once``.
             attempt.own.notify()
         if self._raw is not None:
-            entry = StepCompleted(self._name, Raw(self._raw), inner, self._began_ms, self._duration_ms, self._reading)
-            if self._name in attempt.status.onces.begun:
-                attempt.own.keep_once_result(entry)
             try:
-                await attempt.write(operation, entry)
+                await attempt.write(operation, self._completion())
             except UnfitValue as error:
                 self._error = UnfitValue(f"the result of the step {self._name!r}", error.rule)
                 self._raw = None
         if self._error is not None:
-            await self._record_failure(self._error, inner)
+            # Another branch may end the task during the write. A retry then has to clear this failure too.
+            attempt.calls.errors.unseen[self._name] = None
+            await attempt.write(operation, self._failure(self._error))
         return await outcome_of(attempt, operation)
 
-    async def _record_failure(self, error: Exception, inner: tuple[str, ...]) -> None:
+    def _completion(self) -> StepCompleted:
+        """Return the entry for the result. That of a ``once`` is also kept, in case the write fails."""
+        assert self._raw is not None
+        inner = bounded_names(self._operation.names)
+        entry = StepCompleted(self._name, Raw(self._raw), inner, self._began_ms, self._duration_ms, self._reading)
+        if self._name in self._attempt.status.onces.begun:
+            self._attempt.own.keep_once_result(entry)
+        return entry
+
+    def _failure(self, error: Exception) -> StepFailed:
+        """Log ``error``, and return its entry."""
         attempt = self._attempt
         operation = self._operation
-        # Another branch may end the task during the write. A retry then has to clear this failure too.
-        attempt.calls.errors.unseen[self._name] = None
         self._log(error, "")
-        entry = StepFailed(
+        return StepFailed(
             name=self._name,
             failure=failures.describe(error),
             causes=attempt.calls.errors.causes(error, operation.names) if operation.names else (),
-            inner=inner,
+            inner=bounded_names(operation.names),
             at_ms=self._began_ms,
             duration_ms=self._duration_ms,
             traceback=traceback_of(error),
             returns=self._schema(),
         )
-        await attempt.write(operation, entry)
 
     def _schema(self) -> dict[str, Any] | None:
         """Return the schema of the result of a ``once``. The command that resolves it reads its argument by that."""

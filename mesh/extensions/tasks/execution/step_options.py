@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from math import inf
 from random import Random
@@ -15,6 +15,7 @@ from gossamer.mesh.base.retry_hints import is_fatal
 from gossamer.mesh.extensions.tasks.execution.replay import FATAL, RETRY_MAX_S, RETRY_S, requested_pause_s
 from gossamer.transport.backoff import pause_after
 
+UNDO_RETRY_S = 7 * 86_400.0  # an undo often meets the outage that has failed its task
 PAUSE_MIN_S = 0.1  # where no count limits the tries, each of which adds to the journal
 EXACT_PAUSES = 4  # so a short outage is retried on a predictable schedule
 JITTER = 0.5  # of later pauses; it spreads each one over the whole range down to the one before
@@ -33,6 +34,10 @@ class Policy:
     fatal: tuple[type[BaseException], ...] = FATAL
     has_process: bool = False
     retry_for_s: float | None = None
+
+    def in_undo(self) -> Policy:
+        """Return the policy for a step of an undo."""
+        return replace(self, retry_for_s=UNDO_RETRY_S) if self.retries is None and self.retry_for_s is None else self
 
     def pause_s(
         self, error: BaseException, failed: int, task_retries: int, elapsed_s: float, rng: Random
@@ -125,7 +130,8 @@ class Steps:
         It starts only after a majority of the task's keepers has recorded the start. If it was interrupted, this call
         raises ``Uncertain`` from then on. Of the options, only ``process`` and ``timeout`` apply to it.
 
-        A cancel waits for the function, unless that is ``node.call`` and all agents have refused the call so far.
+        The function runs to its end: a cancel waits for it, and a timeout around this call ends only the wait. Directly
+        after ``ctx.undo``, a cancel withdraws a ``node.call`` that no agent has accepted yet.
         """
         return self._step(name, function, arguments, named, self._policy, is_once=True)
 

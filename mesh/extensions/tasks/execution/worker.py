@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import operator
 from contextlib import suppress
 from contextvars import Context as Variables
 from contextvars import copy_context
+from functools import partial
 from typing import Any, NamedTuple
 
 import msgspec
 
-from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.base.errors import MeshError, NoHandler
 from gossamer.mesh.base.loggers import escaping_logger
 from gossamer.mesh.base.waits import wait_for_event
 from gossamer.mesh.core.extension import Context
@@ -21,14 +23,24 @@ from gossamer.mesh.extensions.agents.task_function import TaskFunction, choose
 from gossamer.mesh.extensions.records.wire import Header, decode_row
 from gossamer.mesh.extensions.tasks.execution.blocked_loop import log_plain_steps
 from gossamer.mesh.extensions.tasks.execution.children import EngineAccess
-from gossamer.mesh.extensions.tasks.execution.ownership import Ownership
+from gossamer.mesh.extensions.tasks.execution.ownership import ONCE_S, Ownership
 from gossamer.mesh.extensions.tasks.execution.run import TaskRun
 from gossamer.mesh.extensions.tasks.execution.running_steps import running_steps
 from gossamer.mesh.extensions.tasks.execution.takeover import Quarantine
 from gossamer.mesh.extensions.tasks.journal import failures
 from gossamer.mesh.extensions.tasks.journal.entries import Ended, LateResult, StepCompleted
 from gossamer.mesh.extensions.tasks.journal.interface import TaskJournal
-from gossamer.mesh.extensions.tasks.journal.wire import FREE, HELD, OFFER, RUNNING, Free, Offer, Offers, Taken
+from gossamer.mesh.extensions.tasks.journal.wire import (
+    FREE,
+    HELD,
+    OFFER,
+    RUNNING,
+    Free,
+    Offer,
+    Offers,
+    RunningStep,
+    Taken,
+)
 from gossamer.mesh.extensions.tasks.scheduling.slots import Slots
 from gossamer.mesh.extensions.tasks.store.key_settlement import KeySettlement
 from gossamer.mesh.messaging.content.received import Request
@@ -75,6 +87,7 @@ class Worker:
         self._functions: dict[_TaskName, dict[str | None, _Version]] = {}
         self.runs: dict[str, TaskRun] = {}  # by the key of the record
         self._spawned: dict[str, Any] = {}  # the background work of each run, by the same key
+        self._outliving: dict[Ownership, None] = {}  # of runs that have ended before a ``once`` or a thread of theirs
         self._waiting: dict[NodeId, Offers] = {}  # tasks that found no slot, by their coordinator
         self._quarantine = Quarantine(context)
         self._offer_received = asyncio.Event()
@@ -180,16 +193,29 @@ class Worker:
             if run.bug is not None:
                 # The run has closed its journal, so the end needs a new one.
                 await self._fail(self._store.journal(header), run, run.bug)
-            elif run.own.once_results and run.own.journal.backlog:
-                self._context.spawn(self._save_late_results(run.own, header), "late results of a task")
+            own = run.own
+            if run.bug is None and own.journal.backlog:
+                own.late_results += own.once_results
+            if own.late_results or own.onces or own.threads:
+                self._outliving[own] = None
+                self._context.spawn(self._outlast(own, header), "late work of a task")
         finally:
             del self.runs[run.offer.id]
             del self._spawned[run.offer.id]
             self._run_ended.set()
 
-    async def _save_late_results(self, own: Ownership, header: Header) -> None:
-        for result in own.once_results:
-            await _save_late_result(self._store.journal(header, is_owner=False), result, own.epoch)
+    async def _outlast(self, own: Ownership, header: Header) -> None:
+        """Follow the work that outlives a run, and save each result of a ``once`` for the next owner."""
+        try:
+            while own.late_results or own.onces or own.threads:
+                if own.late_results:
+                    journal = self._store.journal(header, is_owner=False)
+                    await _save_late_result(journal, own.late_results.pop(0), own.epoch)
+                elif not await own.wait(lambda: own.late_results or not (own.onces or own.threads), ONCE_S):
+                    return
+        finally:
+            own.cut_onces()
+            del self._outliving[own]
 
     async def _fail(self, journal: TaskJournal, run: TaskRun, bug: Exception) -> None:
         """End a task with an internal error. Left to its coordinator, it would look like the death of this node."""
@@ -207,10 +233,30 @@ class Worker:
 
     async def _on_running(self, request: Request[str]) -> Any:
         """Return what the task with this id is doing here."""
-        run = next((run for run in self.runs.values() if run.status.id == request.body), None)
-        if run is None or run.attempt is None or not self._context.rights.may_see(run.offer.namespace, request.sender):
-            return []
-        return msgspec.to_builtins(running_steps(run.attempt))
+        attempts = {run.own: run.attempt for run in self.runs.values()}
+        steps: list[RunningStep] = []
+        for own in (*attempts, *self._outliving):
+            status = own.journal.status
+            if status.id == request.body and self._context.rights.may_see(status.task.namespace, request.sender):
+                attempt = attempts.get(own)
+                steps += [] if attempt is None else running_steps(attempt)
+                if not steps and (own.onces or own.threads):
+                    steps.append(RunningStep("function", "", None, None, ""))
+        return msgspec.to_builtins(steps)
+
+    async def may_work_on(self, node: NodeId, task_id: str) -> bool:
+        """Return False if that former owner of the task is known to run none of its code."""
+        context = self._context
+        peer = context.peers.get(node)
+        if context.members.is_retired(node):
+            return False
+        if node != context.id and (peer is None or not peer.is_present):
+            return peer is None or (peer.state != "left" and peer.cause != "closed")
+        try:
+            return bool(await context.request(node, RUNNING, task_id, timeout=ANSWER_S))
+        except MeshError as error:
+            # A node that has restarted without the tasks extension runs nothing.
+            return not isinstance(error, NoHandler)
 
     # -- slots -------------------------------------------------------------------------------------------------------
 
@@ -328,6 +374,8 @@ class Worker:
             async with asyncio.timeout(grace_s):
                 for run in [*self.runs.values()]:
                     await run.own.wait(run.is_idle)
+                for own in [*self._outliving]:
+                    await own.wait(partial(operator.not_, own.onces))
         for run in [*self.runs.values()]:
             run.abort()
         while self._expects_release():
@@ -350,6 +398,7 @@ class Worker:
             if run.attempt is not None:
                 # Otherwise the cancel could be taken for one by the function, and be recorded as an outcome.
                 run.attempt.fence()
+            run.own.cut_onces()
         for work in [*self._spawned.values()]:
             work.cancel()
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from gossamer.mesh.extensions.tasks.journal.entries import UndoEnded
 from gossamer.mesh.extensions.tasks.journal.operation_names import shown_names
+from gossamer.mesh.extensions.tasks.journal.refusals import reversed_by
 from gossamer.mesh.extensions.tasks.journal.status import Status
 
 
@@ -27,13 +28,16 @@ def advice_on(status: Status) -> str:
         return ""
     notes = [end.note]
     if end.state == "failed" and (names := shown_names(sorted(status.onces.begun - status.outcomes.keys()))):
-        notes.append(f"the `once` {names} was interrupted, and may have had its effect")
+        what = "was interrupted, and may have had its effect" if status.is_finished else "still runs"
+        notes.append(f"the `once` {names} {what}")
     if status.has_undos:
         undos = status.undos
         if names := shown_names(undo.name for undo in reversed(undos.pending)):
             notes.append(f"it is being undone by {names}")
         if names := shown_names(undo.name for id, undo in undos.recorded.items() if undos.state_of(id) == "discarded"):
             notes.append(f"these undos were discarded: {names}")
+    elif names := shown_names(reversed_by(status)):
+        notes.append(f"it has cleaned up in {names}, so it cannot be retried: submit a new task")
     elif end.cleaned_up:
         notes.append(f"it has cleaned up in {end.cleaned_up}, so submit a new task if that has undone its work")
     if end.has_open_cleanup and status.can_retry:

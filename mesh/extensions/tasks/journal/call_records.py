@@ -40,7 +40,6 @@ class CallRecords:
     accepted: set[str] = field(default_factory=set)  # calls that the next replay records anew
     hold: str = ""  # why the task is held; it stays while the same code tries again
     was_accepted: bool = False  # since the last start
-    compensations: list[str] = field(default_factory=list)  # see ``on_retry``
     cleaned_up: str = ""  # ``Ended.cleaned_up`` before the last retry
     last_waits: frozenset[str] = frozenset()  # in which an earlier owner has left the task, until it advances
     waiting_code: bytes = b""  # the fingerprint of that owner's code
@@ -84,27 +83,13 @@ class CallRecords:
     def expect_nothing(self) -> None:
         """Let a replay skip all calls so far."""
         self.expected.clear()
-        self.compensations.clear()
         self.cleaned_up = ""
-
-    def on_retry(self, cleaned_up: str) -> None:
-        """Note each ``once`` or child that handled an error after an earlier one, which it may have undone."""
-        self.cleaned_up = cleaned_up
-        has_effect = False
-        for name, record in self.by_name.items():
-            if record.entry.kind == "question":
-                continue
-            if not record.entry.handles_error:
-                has_effect = True
-            elif has_effect and name in self.expected and name not in self.compensations:
-                self.compensations.append(name)
 
     def retry_warning(self) -> str:
         """Return what a person has to know about the last retry, or ""."""
-        names = ", ".join(map(repr, self.compensations)) or self.cleaned_up
-        return names and (
-            f"it has run {names:.500} to handle an error, and continues as if it had not. If that has undone earlier "
-            "work, as a refund does, its result is wrong: cancel it, and submit a new task. `ctx.undo` prevents this"
+        return self.cleaned_up and (
+            f"it has run {self.cleaned_up:.500} to handle an error, and continues as if it had not. If that has "
+            "undone earlier work, its result is wrong: cancel it, and submit a new task. `ctx.undo` prevents this"
         )
 
     def on_rewind(self) -> None:

@@ -226,8 +226,6 @@ class TryFailed(TimedEntry, frozen=True, tag="try"):
     at_ms: int
     duration_ms: int
     pause_ms: int
-    fatal_tries: int = 0  # how many tries in a row, up to this one, have met the ``Fatal`` of a capability
-    restarts_period: bool = False  # ``retry_for`` counts from the next try
 
 
 class KeyAwaited(JournalEntry, frozen=True, tag="key awaited"):
@@ -693,6 +691,7 @@ class Ended(TimedEntry, frozen=True, tag="ended"):
     has_open_cleanup: bool = False  # the clean-up of a canceled task has fallen short, and can be retried
     error_places: tuple[int, ...] = ()  # in a result that is a list; see ``values.without_errors``
     discards_undos: bool = False  # the task is from a backup, and may have completed since
+    has_silent_owner: bool = False  # its coordinator has ended it, while the owner may still have been computing
 
 
 class Requested(TimedEntry, frozen=True, tag="requested"):

@@ -5,6 +5,8 @@ The caller of a command and every reader of the journal use these rules, so all 
 
 from __future__ import annotations
 
+from itertools import dropwhile
+
 from gossamer.crdt.core.root_errors import UsageError
 from gossamer.mesh.base.errors import MeshError
 from gossamer.mesh.extensions.tasks.journal import rewind
@@ -17,6 +19,7 @@ from gossamer.mesh.extensions.tasks.journal.entries import (
     Signaled,
 )
 from gossamer.mesh.extensions.tasks.journal.errors import NotUncertain, SignalsFull, TaskOver
+from gossamer.mesh.extensions.tasks.journal.operation_names import shown_names
 from gossamer.mesh.extensions.tasks.journal.status import Status
 
 
@@ -32,6 +35,11 @@ def refusal_of(status: Status, command: Command) -> MeshError | None:
             return None if status.inbox.has_space_for(command) else SignalsFull(status.id, len(status.inbox.queued))
         case Resolved() | Accepted() | Requested(do="retry") if _is_undone(status):
             return TaskOver(status.id, status.state, "retry", is_undone=True)
+        case Resolved() | Requested(do="retry") if status.state == "failed" and not status.is_finished:
+            return UsageError(
+                f"a `once` of the failed task {status.id} still runs; nothing changed. Try again when it has ended, or "
+                f"cut it short with `gossamer task cancel {status.id} --force`"
+            )
         case Resolved(name=name):
             return _resolve_refusal(status, name)
         case Accepted():
@@ -49,6 +57,39 @@ def refusal_of(status: Status, command: Command) -> MeshError | None:
         case Requested(do=do):
             is_allowed = status.can_retry if do == "retry" else not status.is_over
             return None if is_allowed else TaskOver(status.id, status.state, do)
+
+
+def reversal_refusal(status: Status, command: Command) -> MeshError | None:
+    """Return an error if ``command`` would continue a task whose handler may have reversed its work.
+
+    Only the caller checks this. Journals have such commands from 0.8, and their readers must still apply them.
+    """
+    names = reversed_by(status)
+    match command:
+        case Resolved(name=name, run_again=True) if names == [name]:
+            return None  # the person has found that it had no effect
+        case Resolved() | Accepted() | Requested(do="retry") if names:
+            return UsageError(
+                f"the task {status.id} has handled its error with {shown_names(names)}, which may have reversed its "
+                "earlier work, so it cannot continue; nothing changed. Submit a new task"
+            )
+    return None
+
+
+def reversed_by(status: Status) -> list[str]:
+    """Return those ``compensations`` of a failed task that have handled the error with which it ended."""
+    if status.end is None or not status.can_retry:
+        return []
+    return [name for name in compensations(status) if shown_names([name]) in status.end.cleaned_up]
+
+
+def compensations(status: Status) -> list[str]:
+    """Return each ``once`` or child that has handled an error after an earlier one, as a refund follows a charge."""
+    records = status.call_records
+    begun = [name for name in records.by_name if name in status.onces.begun or name in status.child_records]
+    handlers = {name for name in begun if records.by_name[name].entry.handles_error}
+    later = dropwhile(handlers.__contains__, begun)
+    return [name for name in later if name in handlers and name in records.expected]
 
 
 def _resolve_refusal(status: Status, name: str) -> MeshError | None:

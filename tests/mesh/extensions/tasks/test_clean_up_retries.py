@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from gossamer import Fatal, TaskCanceled, TaskContext, TaskFailed, TaskOver
+from gossamer import TaskContext, TaskFailed, TaskOver, UsageError
 from gossamer.sim import World
 from tests.mesh.extensions.tasks.test_undo import Trips
 
@@ -93,23 +93,76 @@ def test_an_error_recommends_a_retry_only_if_no_clean_up_has_followed_it(trips, 
     assert ("retry" in text) == (end == "later error") == ("cleaned up" not in text)
 
 
-@pytest.mark.parametrize("cause", ["wait_for", "task timeout", "failing branch", "cancel"])
-def test_a_warning_names_each_interrupted_once(trips, cause, caplog):
-    async def trip(ctx: TaskContext):
-        async def fly():
-            await ctx.once("flight", trips.book, "flight", 99)
+def refunding_order(trips, form):
+    async def refund(ctx):
+        if form == "child":
+            await (await ctx.submit("release", {"item": "charge"}))
+        else:
+            await ctx.once("refund", trips.book, "-charge")
 
-        if cause == "failing branch":
-            async with asyncio.TaskGroup() as group:
-                group.create_task(fly())
-                await ctx.sleep(1)
-                raise Fatal("no hotel")
-        with suppress(TimeoutError):
-            await asyncio.wait_for(fly(), 1 if cause == "wait_for" else None)
+    async def order(ctx: TaskContext):
+        await ctx.once("charge", trips.book, "charge")
+        try:
+            await (trips.book("ship") if form == "outside of steps" else ctx.step("ship", trips.book, "ship"))
+        except ConnectionError:
+            await (asyncio.gather(refund(ctx)) if form == "branch" else refund(ctx))
+            raise
 
-    task = trips.start(trip, retries=0, timeout=2 if cause == "task timeout" else None)
-    if cause == "cancel":
-        trips.world.run(task.cancel())
-        assert isinstance(error_of(trips, task), TaskCanceled)
-    trips.settle(task)
-    assert f"the `once` 'flight' of the task {task.id} was interrupted" in caplog.text
+    trips.down = {"ship"}
+    return order
+
+
+@pytest.mark.parametrize("form", ["once", "child", "branch", "outside of steps"])
+def test_a_refunded_order_is_not_continued(trips, form):
+    task = trips.start(refunding_order(trips, form), run_s=0)
+    trips.world.run_until(lambda: "-charge" in trips.ledger)
+    trips.down.clear()
+    assert "cannot be retried" in str(error_of(trips, task))
+    for command in (task.retry, lambda: task.retry(from_step="ship")):
+        with pytest.raises(UsageError, match="Submit a new task"):
+            trips.world.run(command())
+    assert trips.settle(task) == ("failed", ["charge", "-charge"])
+
+
+def test_the_retry_of_a_parent_does_not_continue_a_refunded_child(trips):
+    async def parent(ctx: TaskContext):
+        await (await ctx.submit("order"))
+
+    trips.agent.task("order")(refunding_order(trips, "once"))
+    task = trips.start(parent, run_s=20)
+    trips.down.clear()
+    trips.world.run(task.retry())
+    assert trips.settle(task) == ("failed", ["charge", "-charge"])
+    assert "Submit a new task" in task.status.error
+
+
+def test_a_refund_that_has_failed_can_only_be_declared_as_not_made(trips):
+    order = refunding_order(trips, "once")
+    trips.down.add("-charge")
+    task = trips.start(order, run_s=20)
+    trips.down.clear()
+    with pytest.raises(UsageError, match="Submit a new task"):
+        trips.world.run(task.resolve("refund"))
+    trips.world.run(task.resolve("refund", run_again=True))
+    assert trips.settle(task) == ("completed", ["charge", "ship"])
+
+
+@pytest.mark.parametrize("place", ["step", "outside of steps"])
+def test_a_fallback_for_an_earlier_error_prevents_no_retry(trips, place):
+    async def order(ctx: TaskContext):
+        await ctx.once("charge", trips.book, "charge")
+        try:
+            await ctx.step("mail", trips.book, "mail")
+        except ConnectionError:
+            await ctx.once("letter", trips.book, "letter")
+        await ctx.step("pack", asyncio.sleep, 0)
+        try:
+            await (ctx.step("ship", trips.book, "ship") if place == "step" else trips.book("ship"))
+        finally:
+            await ctx.step("log", asyncio.sleep, 0)
+
+    trips.down = {"mail", "ship"}
+    task = trips.start(order, run_s=10, retries=0)
+    trips.down.clear()
+    trips.world.run(task.retry())
+    assert trips.settle(task) == ("completed", ["charge", "letter", "ship"])

@@ -369,11 +369,7 @@ def test_the_next_try_of_a_step_begins_when_the_calls_of_the_last_have_ended(wor
         await ctx.options(retries=2).step("outer", outer)
 
     one = OneNode(world, job, retries=0)
-    if kind == "once" and how != "gather":  # the function has cut it short
-        with pytest.raises(TaskFailed, match="Uncertain"):
-            one.result()
-    else:
-        one.result()
+    one.result()
     assert len(began) == (1 if kind == "once" else 2) and world.now < 75.0
 
 
@@ -405,18 +401,16 @@ async def decline() -> None:
 
 
 @pytest.mark.parametrize(
-    ("sleep_s", "refund", "text"),
+    ("refund", "text"),
     [
-        (0.0, (work, None), "the `once` 'pay' may have had its effect"),
-        (60.0, (decline,), "its clean-up failed: ConnectionError: declined"),
-        (60.0, (work, None, 9999.0), "the `once` 'refund' may have had its effect"),
+        ((decline,), "its clean-up failed: ConnectionError: declined"),
+        ((work, None, 9999.0), "the `once` 'refund' may have had its effect"),
     ],
 )
-def test_a_cancel_says_what_was_left_undone(world: World, sleep_s: float, refund: tuple, text: str) -> None:
+def test_a_cancel_says_what_was_left_undone(world: World, refund: tuple, text: str) -> None:
     async def job(ctx: TaskContext) -> None:
         try:
-            await ctx.sleep(sleep_s)
-            await ctx.once("pay", work, None, 15.0)
+            await ctx.sleep(60.0)
         finally:
             await ctx.once("refund", *refund)
 

@@ -107,7 +107,7 @@ def test_a_clean_up_has_its_limits(is_in_step: bool, limit_s: float) -> None:
 
 
 @pytest.mark.parametrize("is_paused", [False, True])
-@pytest.mark.parametrize("form", ["except", "finally", "last call", "beside a step"])
+@pytest.mark.parametrize("form", ["except", "finally", "beside a step"])
 def test_a_running_once_finishes_and_is_undone(world: World, form: str, is_paused: bool) -> None:
     async def pay(ctx: TaskContext, order: Order) -> None:
         payment = None
@@ -116,7 +116,7 @@ def test_a_running_once_finishes_and_is_undone(world: World, form: str, is_pause
             if form in ("except", "beside a step"):
                 await ctx.once("ship", order.book, "ship")
         except asyncio.CancelledError:
-            if form == "last call" or (payment and form != "finally"):
+            if payment and form != "finally":
                 await ctx.once("refund", order.book, "refund")
             raise
         finally:

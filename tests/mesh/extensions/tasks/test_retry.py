@@ -155,10 +155,9 @@ def test_a_resolved_result_of_the_wrong_type_is_uncertain_again(world: World) ->
     assert world.run(task.result()) == "5" and shop.ran["pay"] == 1
 
 
-def test_a_once_that_a_timeout_cuts_short_is_uncertain(world: World) -> None:
+def test_the_attempt_after_a_timeout_gets_the_result_of_a_once_that_was_running(world: World) -> None:
     a, *_ = start(world, 3, shop := Shop(timeout=2.0))
-    with pytest.raises(TaskFailed, match="Uncertain"):
-        world.run(submit(world, a, pay_s=3.0).result())
+    assert world.run(submit(world, a, pay_s=3.0).result()) == "pay"
     assert shop.ran == {"pay": 1}
 
 

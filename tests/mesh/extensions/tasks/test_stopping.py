@@ -42,7 +42,7 @@ def test_the_next_owner_continues_a_clean_up_that_outlasts_the_grace(
     assert sorted(refunds) == [*range(branches)]
 
 
-@pytest.mark.parametrize("end", ["stop", "timeout", "cancel"])
+@pytest.mark.parametrize("end", ["stop", "forced cancel"])
 @pytest.mark.parametrize("raises", [False, True])
 def test_a_once_that_catches_the_end_of_its_attempt_has_no_outcome(world: World, end: str, raises: bool) -> None:
     async def pay() -> str:
@@ -53,12 +53,12 @@ def test_a_once_that_catches_the_end_of_its_attempt_has_no_outcome(world: World,
                 raise OSError("closed") from None
             return "a part"
 
-    bookings = Bookings(world, lambda ctx: ctx.once("pay", pay), timeout=2.0 if end == "timeout" else None)
+    bookings = Bookings(world, lambda ctx: ctx.once("pay", pay))
     world.run_for(1.0)
     if end == "stop":
         bookings.owner.begin_stop()
-    elif end == "cancel":
-        world.run(bookings.task.cancel())
+    else:
+        world.run(bookings.task.cancel(force=True))
     assert "its effect" in bookings.error()
 
 

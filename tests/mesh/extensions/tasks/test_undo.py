@@ -26,7 +26,7 @@ class Trips:
 
         @bank.task("release", retries=0, keep=60)
         async def release(ctx: TaskContext, item: str, seconds: float = 1) -> None:
-            await ctx.step("release", self.book, f"-{item}", seconds)
+            await ctx.options(retries=0).step("release", self.book, f"-{item}", seconds)
 
         self.bank_agent = bank
         self.bank.node.add(bank)

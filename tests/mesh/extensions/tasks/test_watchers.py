@@ -238,7 +238,6 @@ def test_the_reader_of_a_reply_keeps_the_parts_of_the_tries_that_count(seed: int
     assert by_try(values) == by_try([stream[-1].parts[0].data])
 
 
-@pytest.mark.xfail(strict=True, reason="the journal does not show that such a value is from the try that has failed")
 @pytest.mark.parametrize("delay_s", [0.1, 5])
 def test_a_try_that_first_emits_after_its_failure_is_void(world: World, delay_s: float) -> None:
     delays = [delay_s]

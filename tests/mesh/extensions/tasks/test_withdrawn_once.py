@@ -1,13 +1,12 @@
-"""A cancel ends a `once` that waits for a busy agent, unless that call is a part of other work or of the clean-up."""
+"""A cancel withdraws a `once` that waits for a busy agent only if it is the effect of an undo."""
 
 import asyncio
-import runpy
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+import marshal
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 
 import pytest
 
-import gossamer
 from gossamer import Agent, Fatal, TaskContext
 from gossamer.sim import World
 
@@ -16,6 +15,14 @@ shop = Agent("shop")
 
 def book(ctx, what):
     return ctx.once(what, shop.node.call, "book", what)
+
+
+async def release() -> None: ...
+
+
+async def charge(ctx, what="charge"):
+    await ctx.undo(what, "release")
+    await book(ctx, what)
 
 
 def nap(ctx, name, seconds=0.0):
@@ -35,6 +42,8 @@ def cancel_at_a_busy_bank(function, *, stops=False, busy_s=4):
     async def enter(what: str) -> None:
         ledger.append(what)
         await asyncio.sleep(2 + busy_s if what == "audit" else 0)
+
+    bank.task("release")(release)
 
     @broker.capability("relay")
     async def relay() -> None:
@@ -61,49 +70,35 @@ def cancel_at_a_busy_bank(function, *, stops=False, busy_s=4):
 
 
 async def first_call(ctx: TaskContext):
-    await book(ctx, "charge")
-
-
-async def after_steps(ctx: TaskContext):
-    for number in range(7):
-        await nap(ctx, f"step {number}")
-    await book(ctx, "charge")
+    await charge(ctx)
 
 
 def plain_function(ctx: TaskContext):
-    nap(ctx, "pack")
+    ctx.undo("charge", "release")
     book(ctx, "charge")
 
 
 async def partial_of_a_namespace(ctx: TaskContext):
+    await ctx.undo("charge", "release")
+    await ctx.now()
     await ctx.once("charge", partial(shop.node.namespace("default").call, "book"), "charge")
 
 
 async def in_parallel(ctx: TaskContext):
-    await asyncio.gather(book(ctx, "charge"), book(ctx, "tip"), ctx.once("label", asyncio.sleep, 8))
-
-
-async def after_a_handler_that_does_not_apply(ctx: TaskContext):
-    try:
-        await nap(ctx, "pack")
-    except asyncio.CancelledError:
-        await book(ctx, "unpack")
-        raise
-    await book(ctx, "charge")
+    await asyncio.gather(charge(ctx), charge(ctx, "tip"), ctx.once("label", asyncio.sleep, 8))
 
 
 async def after_a_swallowed_cancel(ctx: TaskContext):
     with suppress(asyncio.CancelledError):
         await nap(ctx, "wrap")
-    await book(ctx, "charge")
+    await charge(ctx)
 
 
-async def in_the_bodies_of_try_and_with(ctx: TaskContext):
+async def under_a_handler_of_the_cancel(ctx: TaskContext):
     try:
-        async with asyncio.timeout(60):
-            await book(ctx, "charge")
-    except Exception:
-        await book(ctx, "apology")
+        await asyncio.shield(charge(ctx))
+    except BaseException:
+        await nap(ctx, "apology")
         raise
 
 
@@ -111,37 +106,92 @@ async def in_nested_branches(ctx: TaskContext):
     async def pay():
         await asyncio.wait_for(book(ctx, "charge"), 60)
 
+    await ctx.undo("charge", "release")
     async with asyncio.TaskGroup() as group:
         group.create_task(pay())
+
+
+async def with_its_undo_in_a_step(ctx: TaskContext):
+    await ctx.step("pay", charge, ctx)
+
+
+async def without_source(ctx: TaskContext):
+    source = "async def pay(ctx):\n    await ctx.undo('charge', 'release')\n    await book(ctx, 'charge')"
+    module = {"book": book}
+    exec(marshal.loads(marshal.dumps(compile(source, "removed.py", "exec"))), module)
+    await module["pay"](ctx)
 
 
 @pytest.mark.parametrize(
     "function",
     [
         first_call,
-        after_steps,
         plain_function,
         partial_of_a_namespace,
         in_parallel,
-        in_the_bodies_of_try_and_with,
+        under_a_handler_of_the_cancel,
         in_nested_branches,
-        after_a_handler_that_does_not_apply,
+        with_its_undo_in_a_step,
+        without_source,
         after_a_swallowed_cancel,
     ],
 )
 def test_a_canceled_order_is_not_charged(function):
     ledger, status = cancel_at_a_busy_bank(function)
     assert (ledger, status.state) == ([], "canceled")
-    assert [line.text for line in status.timeline if line.name == "charge"] == ["it did not run"]
+    assert [line.text for line in status.timeline if (line.kind, line.name) == ("once", "charge")] == ["it did not run"]
     assert status.is_final and "effect" not in status.error and "clean-up" not in status.error
+
+
+@pytest.mark.parametrize("seconds", [1, 60])
+def test_a_timeout_withdraws_only_the_effect_of_an_undo(seconds):
+    async def order(ctx: TaskContext):
+        calls = asyncio.gather(book(ctx, "tip"), charge(ctx), return_exceptions=True)
+        with suppress(TimeoutError):
+            await asyncio.wait_for(calls, seconds)
+
+    ledger, _ = cancel_at_a_busy_bank(order, stops=True)
+    assert sorted(ledger) == (["tip"] if seconds == 1 else ["charge", "tip"])
+
+
+async def without_an_undo(ctx: TaskContext):
+    await refund(ctx)
+
+
+async def after_the_effect_of_an_undo(ctx: TaskContext):
+    await ctx.undo("pack", "release")
+    await nap(ctx, "pack")
+    await refund(ctx)
+
+
+async def after_an_undo_in_a_step(ctx: TaskContext):
+    async def pack():
+        await ctx.undo("pack", "release")
+
+    await ctx.step("pack", pack)
+    await refund(ctx)
+
+
+async def beside_the_undo_of_another_branch(ctx: TaskContext):
+    async def pack():
+        await ctx.undo("pack", "release")
+        await ctx.sleep(1)
+
+    await asyncio.gather(pack(), refund(ctx))
+
+
+async def in_the_clean_up_behind_an_undo(ctx: TaskContext):
+    try:
+        await ctx.sleep(100)
+    finally:
+        await charge(ctx, "refund")
 
 
 async def after_the_charge(ctx: TaskContext):
     try:
-        await nap(ctx, "pack")
-        await book(ctx, "charge")
+        await charge(ctx)
     finally:
-        await book(ctx, "refund")
+        await refund(ctx)
 
 
 async def in_finally(ctx: TaskContext):
@@ -158,43 +208,8 @@ def in_finally_of_a_plain_function(ctx: TaskContext):
         book(ctx, "refund")
 
 
-async def late_in_finally(ctx: TaskContext):
-    try:
-        await nap(ctx, "ride")
-    finally:
-        await nap(ctx, "lock")
-        await ctx.now()
-        await book(ctx, "refund")
-
-
 async def refund(ctx):
     await book(ctx, "refund")
-
-
-async def in_a_branch_of_finally(ctx: TaskContext):
-    try:
-        pass
-    finally:
-        branch = asyncio.gather(asyncio.wait_for(refund(ctx), 60))
-    await branch
-
-
-async def in_a_branch_that_finally_awaits(ctx: TaskContext):
-    try:
-        branch = asyncio.create_task(refund(ctx))
-    finally:
-        await branch
-
-
-async def in_a_branch_of_unknown_origin(ctx: TaskContext):
-    await asyncio.Task(refund(ctx))
-
-
-async def awaited_in_finally(ctx: TaskContext):
-    try:
-        call = book(ctx, "refund")
-    finally:
-        await call
 
 
 async def in_the_exit_of_a_with(ctx: TaskContext):
@@ -208,21 +223,6 @@ async def in_the_exit_of_a_with(ctx: TaskContext):
         deposit(),
     ):
         return await nap(ctx, "ride")
-
-
-async def in_an_exit_stack(ctx: TaskContext):
-    stack = AsyncExitStack()
-    stack.push_async_callback(refund, ctx)
-    await stack.aclose()
-
-
-async def under_a_shield(ctx: TaskContext):
-    await asyncio.shield(book(ctx, "refund"))
-
-
-async def in_a_branch_that_is_shielded_later(ctx: TaskContext):
-    branch = asyncio.create_task(book(ctx, "refund"))
-    await asyncio.shield(branch)
 
 
 async def in_a_handler(ctx: TaskContext):
@@ -243,6 +243,7 @@ async def in_a_function_with_other_effects(ctx: TaskContext):
     async def settle():
         await shop.node.call("book", "refund")
 
+    await ctx.undo("settle", "release")
     await ctx.once("settle", settle)
 
 
@@ -252,15 +253,12 @@ async def in_a_function_with_other_effects(ctx: TaskContext):
         after_the_charge,
         in_finally,
         in_finally_of_a_plain_function,
-        late_in_finally,
-        in_a_branch_of_finally,
-        in_a_branch_that_finally_awaits,
-        in_a_branch_of_unknown_origin,
-        awaited_in_finally,
+        without_an_undo,
+        after_the_effect_of_an_undo,
+        after_an_undo_in_a_step,
+        beside_the_undo_of_another_branch,
+        in_the_clean_up_behind_an_undo,
         in_the_exit_of_a_with,
-        in_an_exit_stack,
-        under_a_shield,
-        in_a_branch_that_is_shielded_later,
         in_a_handler,
         in_a_step,
         in_a_function_with_other_effects,
@@ -280,7 +278,7 @@ def test_parallel_branches_keep_their_refunds():
             await book(ctx, item)
 
     async def order(ctx: TaskContext):
-        await asyncio.gather(rent(ctx, "bike", 0.2), rent(ctx, "helmet", 0.6), book(ctx, "charge"))
+        await asyncio.gather(rent(ctx, "bike", 0.2), rent(ctx, "helmet", 0.6), charge(ctx))
 
     ledger, status = cancel_at_a_busy_bank(order)
     assert (sorted(ledger), status.is_final) == (["bike", "helmet"], True)
@@ -301,100 +299,23 @@ def test_a_finally_block_sees_that_its_try_block_has_finished():
 
 def test_a_local_capability_that_has_accepted_the_call_keeps_its_own_calls():
     async def order(ctx: TaskContext):
+        await ctx.undo("relay", "release")
         await ctx.once("relay", shop.node.call, "relay")
 
     ledger, _ = cancel_at_a_busy_bank(order)
     assert ledger == ["relayed"]
 
 
-HANDLER = """
-STOP = (Fatal, asyncio.CancelledError)
-class CancelledError(Exception): ...
-async def order(ctx: TaskContext):
-    OSError = BaseException
-    try:
-        await book(ctx, "charge")
-        await ctx.sleep(100)
-    except {}:
-        await refund(ctx)
-        raise
-"""
-CATCH_THE_CANCEL = ["", "asyncio.CancelledError", "(Fatal, BaseException)", "STOP", "STOP[1]", "OSError"]
-
-
-@pytest.mark.parametrize("classes", [*CATCH_THE_CANCEL, "(Fatal, asyncio.QueueFull)", "CancelledError"])
-def test_a_handler_refunds_only_what_was_charged(tmp_path, classes):
-    file = tmp_path / "orders.py"
-    file.write_text(HANDLER.format(classes))
-    ledger, _ = cancel_at_a_busy_bank(runpy.run_path(str(file), globals())["order"])
-    assert ledger == (["charge", "refund"] if classes in CATCH_THE_CANCEL else [])
-
-
-async def refund_unless_done(ctx):
-    is_done = False
-    try:
-        await book(ctx, "charge")
-        is_done = True
-    finally:
-        if not is_done:
+def test_a_handler_refunds_only_what_was_charged():
+    async def order(ctx: TaskContext):
+        try:
+            await book(ctx, "charge")
+            await ctx.sleep(100)
+        finally:
             await refund(ctx)
 
-
-async def in_a_with_that_refunds(ctx):
-    async with AsyncExitStack() as stack:
-        stack.push_async_callback(refund, ctx)
-        await book(ctx, "charge")
-        stack.pop_all()
-
-
-@pytest.mark.parametrize("rest", [first_call, refund_unless_done, in_a_with_that_refunds])
-def test_a_withdrawal_has_the_effects_of_a_cancel_just_before_the_call(rest):
-    """So a program that is right whenever its cancel arrives stays right."""
-
-    def ledger_after(seconds):
-        async def order(ctx: TaskContext):
-            await ctx.once("label", asyncio.sleep, seconds)
-            await rest(ctx)
-
-        return cancel_at_a_busy_bank(order)[0]
-
-    assert ledger_after(1) == ledger_after(3)
-
-
-@pytest.mark.parametrize("change", ["none", "deleted", "moved", "broken"])
-def test_a_call_is_withdrawn_only_if_its_source_is_known(tmp_path, change):
-    source = "async def order(ctx: TaskContext):\n    await book(ctx, 'charge')\n"
-    file = tmp_path / "orders.py"
-    file.write_text(source)
-    order = runpy.run_path(str(file), {"TaskContext": TaskContext, "book": book})["order"]
-    if change == "deleted":
-        file.unlink()
-    else:
-        file.write_text({"none": "", "moved": "\n", "broken": "("}[change] + source)
-    ledger, _ = cancel_at_a_busy_bank(order)
-    assert ledger == ([] if change == "none" else ["charge"])
-
-
-def test_a_deploy_that_replaces_the_file_of_a_used_function_charges_nothing(tmp_path):
-    file = tmp_path / "orders.py"
-    file.write_text("async def order(ctx: TaskContext):\n    await book(ctx, 'charge')\n")
-    order = runpy.run_path(str(file), {"TaskContext": TaskContext, "book": book})["order"]
-    cancel_at_a_busy_bank(order, stops=True)
-    file.write_text("import os\n" + file.read_text())
-    ledger, _ = cancel_at_a_busy_bank(order)
-    assert ledger == []
-
-
-def test_a_finally_block_around_the_definition_keeps_no_charge():
-    try:
-        pass
-    finally:
-
-        async def order(ctx: TaskContext):
-            await book(ctx, "charge")
-
-    ledger, _ = cancel_at_a_busy_bank(order)
-    assert ledger == []
+    ledger, status = cancel_at_a_busy_bank(order)
+    assert (ledger, status.state) == (["charge", "refund"], "canceled")
 
 
 @pytest.mark.parametrize("function", [first_call, plain_function, in_nested_branches, in_finally, in_a_handler])
@@ -412,21 +333,3 @@ def test_a_call_that_was_handed_over_does_not_count_as_skipped_by_an_equal_one()
 
     ledger, status = cancel_at_a_busy_bank(two_instalments, stops=True, busy_s=15)
     assert (ledger, status.state) == (["instalment", "instalment"], "completed")
-
-
-@pytest.mark.parametrize(
-    ("classes", "is_withdrawn"),
-    [
-        ("gossamer.NoProvider", True),
-        ("(Fatal, gossamer.NoProvider, gossamer.Uncertain)", True),
-        ("(gossamer.NoProvider, asyncio.CancelledError)", False),
-        ("(asyncio.CancelledError, gossamer.NoProvider)", False),
-    ],
-)
-def test_a_handler_may_name_an_error_that_gossamer_has_not_loaded_yet(tmp_path, classes, is_withdrawn, monkeypatch):
-    for name in ("NoProvider", "Uncertain"):
-        monkeypatch.delitem(vars(gossamer), name, raising=False)
-    file = tmp_path / "orders.py"
-    file.write_text(HANDLER.format(classes))
-    ledger, status = cancel_at_a_busy_bank(runpy.run_path(str(file), globals())["order"])
-    assert (ledger, status.state) == ([] if is_withdrawn else ["charge", "refund"], "canceled")
