@@ -418,6 +418,8 @@ def _on_resolved(status: Status, command: Resolved) -> None:
 
 
 def _on_started(status: Status, entry: Started) -> None:
+    if entry.cause == "timeout" and status.may_have_work:
+        status.note_silent_owner(entry.at_ms)
     # A task that kills or blocks its node would do so to one node after the other, so the coordinator limits these
     # counts. They are taken before ``leave_attempt`` erases what the task was doing.
     if status.was_computing:
@@ -506,6 +508,8 @@ def _on_attempt_failed(status: Status, entry: AttemptFailed) -> None:
 
 
 def _on_ended(status: Status, entry: Ended) -> None:
+    if entry.has_silent_owner:
+        status.note_silent_owner(entry.at_ms)
     shown = status.end
     if shown is not None and (shown.state, entry.state) != ("canceled", "canceled"):
         # Callers have seen the first end, whatever has become of its clean-up.

@@ -23,21 +23,32 @@ from gossamer.mesh.extensions.tasks.journal.errors import TaskFailed, TaskOver, 
 from gossamer.mesh.extensions.tasks.journal.interface import TaskJournal
 from gossamer.mesh.extensions.tasks.journal.status import Status
 from gossamer.mesh.extensions.tasks.journal.submission import Submission
+from gossamer.mesh.extensions.tasks.store.store import TaskStore
 from gossamer.mesh.trust.principal import Principal
 from gossamer.transport.backoff import Backoff
+from gossamer.transport.identity import NodeId
 from gossamer.transport.upkeep import Upkeep
 
 POLL_S = 0.05  # the first pause while a child still runs; it doubles
 POLL_MAX_S = 5.0
 UNREACHABLE_S = 60.0  # guess: for a child whose keepers are down. One that was removed looks the same meanwhile
+SILENT_OWNER_S = 3600.0  # as long as an owner waits for a ``once`` of its own
 ERROR_CHARS_MAX = 500
 
 log = escaping_logger("gossamer.tasks")
 
 
+class Owners(Protocol):
+    async def may_work_on(self, node: NodeId, task_id: str) -> bool: ...
+
+
 class Tasks(Protocol):
     """The attributes of ``Engine`` that this module uses. They are documented there."""
 
+    store: TaskStore
+
+    @property
+    def worker(self) -> Owners: ...
     def task(self, id: str) -> TaskHandle: ...
     def agents_for(self, namespace: str, name: str) -> set[str]: ...
     def can_run(self, status: Status) -> bool: ...
@@ -54,7 +65,7 @@ async def compensate(tasks: Tasks, journal: TaskJournal, rng: Random) -> None:
         if not journal.status.is_undoing:
             await journal.update_head()
         elif not journal.status.undos.started:
-            await _wait_for_children(tasks, journal.status, rng)
+            await _wait_for_effects(tasks, journal.status, rng)
         while journal.status.is_undoing and not journal.is_lost:
             await _run_next(tasks, journal)
     finally:
@@ -113,13 +124,23 @@ async def _cancel(handle: TaskHandle, undo: UndoRecorded, by: str) -> UndoEnded:
     return await _end_of(handle, undo)
 
 
-async def _wait_for_children(tasks: Tasks, parent: Status, rng: Random) -> None:
-    """Return when no task below ``parent`` can have an effect any more. Its end has canceled the open ones."""
+async def _wait_for_effects(tasks: Tasks, parent: Status, rng: Random) -> None:
+    """Return when ``parent`` and the tasks below it can have no effect any more. Its end has canceled the open ones."""
+    for owner, at_ms in parent.owner.silent_at:
+        silent_s = max(0, await tasks.store.records.clock.now_ms() - at_ms) / 1000
+        ends = asyncio.get_running_loop().time() + SILENT_OWNER_S - silent_s
+        backoff = Backoff(POLL_S, POLL_MAX_S, rng)
+        while asyncio.get_running_loop().time() < ends:
+            if not await tasks.worker.may_work_on(NodeId.parse(owner), parent.id):
+                break
+            # No event reports the end of work on another node.
+            with Upkeep():
+                await asyncio.sleep(backoff.next_s())
     for child in [*parent.child_records.values()]:
         is_complete = child.end is not None and child.end.state == "completed"
         if not child.started.is_detached and not is_complete:
             with suppress(UnknownTask, KeepersUnreachable):
-                await _wait_for_children(tasks, await _at_rest(tasks, child, rng), rng)
+                await _wait_for_effects(tasks, await _at_rest(tasks, child, rng), rng)
 
 
 async def _at_rest(tasks: Tasks, child: Child, rng: Random) -> Status:

@@ -79,12 +79,21 @@ def decide(head: Head, known: Situation) -> Decision:
     """Return what to do about the task with this head, which comes from ``open_head``."""
     if head.state in ENDED:
         return _decide_ended(head, known)
-    now_ms = known.now_ms
     owner: Owner = "left" if head.left else known.owner
+    decision = _decide_open(head, known, owner)
+    # Behind a partition the owner may still be working, and the undos must not overtake that.
+    may_work = owner == "timeout" and (head.was_computing or head.cleanup_state is not None)
+    if may_work and isinstance(decision, Finish) and decision.entry is not None:
+        return Finish(replace(decision.entry, has_silent_owner=True))
+    return decision
+
+
+def _decide_open(head: Head, known: Situation, owner: Owner) -> Decision:
+    now_ms = known.now_ms
     if owner == "alive":
         return Wait()
     if head.cleanup_state is not None and head.request != "cancel":
-        # It has failed, and its owner only waited for a thread. No other node may run the function again.
+        # It has failed, and its owner only waited for a ``once`` or a thread. No other node may run the function again.
         return Finish(Ended("failed", now_ms))
     # Its further steps would be written to a record that members outside of the namespace keep.
     if known.is_exposed:
