@@ -31,9 +31,9 @@ class Peer:
     """A member, this node included, with what decides whether it can keep data.
 
     ``cause``: why it is down, as in ``MemberDown``. ``since``: when it got its state, by ``Context.clock``.
-    ``version``: of the protocol. ``has_ended``: it left gracefully, or this node saw its host close the link and refuse
-    a new one. A member that is only silent may still run. ``machine``: as in ``Member``. ``keeping``: "no" once its
-    ``keeper=False`` has taken effect, and "ending" while it hands its copies over.
+    ``version``: of the protocol. ``has_ended``: it left gracefully, or the members agree that its links were closed,
+    and its host refuses a new one. A member that is only silent may still run. ``machine``: as in ``Member``.
+    ``keeping``: "no" once its ``keeper=False`` has taken effect, and "ending" while it hands its copies over.
     """
 
     id: NodeId
@@ -117,6 +117,15 @@ class ContextMembers:
         """Return a member as ``node.members()`` shows it."""
         member = self._table.get(id)
         return None if member is None else member_of(self._runtime.stack.swim.view(member))
+
+    def has_crashed(self, peer: Peer) -> bool:
+        """Whether ``peer`` is down, and its host has closed a link and refuses a new one.
+
+        This is for people. Unlike ``has_ended``, it does not need the word of all neighbours, which one frozen
+        neighbour withholds: the cause is then "timeout" for good.
+        """
+        links = self._runtime.links
+        return peer.state == "down" and (peer.has_ended or (peer.id in links.closed and peer.id in links.refusing))
 
     def name_of(self, member: NodeId) -> str:
         """Return the name of ``member``, also if this node knows it only from its disk, or else its short id."""

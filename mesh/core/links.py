@@ -67,6 +67,7 @@ class Links:
 
         self.copies: tuple[str, ...] = ()  # the addresses of other processes with this node's key
         self.refusing: set[NodeId] = set()  # members whose host refused the last dial; bounded by the member table
+        self.closed: set[NodeId] = set()  # members whose last link was closed without a goodbye; bounded likewise
 
     # -- opening and closing -----------------------------------------------------------------------------------------
 
@@ -76,6 +77,7 @@ class Links:
         link.on_receipt_due = partial(self._send, peer, RECEIPT)
         link.on_part = partial(self._on_part, peer)
         self.refusing.discard(peer)
+        self.closed.discard(peer)
         if not link.is_on_demand:
             self._enter_overlay(link)
         else:
@@ -119,8 +121,10 @@ class Links:
             return
         self._leave_overlay(link.peer, cause)
         # After an eviction the peer still runs, so other members can relay to it.
-        was_evicted = parts.stack.overlay.cause(link.peer, cause) == "evicted"
-        parts.delivery.lost(link, was_evicted=was_evicted)
+        known_cause = parts.stack.overlay.cause(link.peer, cause)
+        if known_cause == "closed":
+            self.closed = {node for node in (*self.closed, link.peer) if node in parts.stack.swim.table}
+        parts.delivery.lost(link, was_evicted=known_cause == "evicted")
         parts.feed(do.LinkClosed(link.peer, cause))
 
     def on_refused(self, refusal: Refusal) -> None:

@@ -44,7 +44,7 @@ class Survey:
         context = self._context
         linked = (each for each in context.node.members() if each.id != context.id and context.is_linked(each.id))
         links = ((str(each.id), each.rtt_ms) for each in linked if each.rtt_ms is not None)
-        ended = (str(each.id) for each in context.peers.values() if each.state == "down" and each.has_ended)
+        ended = (str(each.id) for each in context.peers.values() if context.members.has_crashed(each))
         return Report(dict(islice(links, REPORTED_MAX)), [*islice(ended, REPORTED_MAX)])
 
     async def picture(self) -> dict[str, Any]:

@@ -37,6 +37,19 @@ def test_a_crash_a_cut_and_a_leave_look_different(world: World) -> None:
     assert (conditions["c"], conditions["d"], links) == ("retired", "alive", {"ab", "ad", "bd"})
 
 
+@pytest.mark.parametrize("gap_s", [0, 1])
+def test_a_crash_is_not_taken_for_a_partition_while_a_member_is_frozen(world: World, gap_s: int) -> None:
+    a, b, c, d, e = world.spawn(names="abcde")
+    world.run_for(5)
+    a.pause()
+    world.run_for(gap_s)
+    b.kill()
+    world.run_for(gap_s)
+    with world.partition([c], [a, b, d, e]):
+        world.run_for(35)
+        assert look(world, d)[0] == {"a": "unreachable", "b": "crashed", "c": "unreachable", "d": "alive", "e": "alive"}
+
+
 def test_members_are_asked_only_while_a_page_looks(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     asked, request = list[str](), Context.request
 
