@@ -6,8 +6,9 @@ import { Badge, Card, Empty, Heading, Live, LongTable, When } from "./parts.js";
 import { html } from "./preact.js";
 import { link } from "./route.js";
 
-function next({ nodes, next_ms }) {
+function next({ nodes, next_ms, reason }) {
   if (!nodes.length) return html`<span class="badge warn">no node</span>`;
+  if (reason) return html`<span class="badge warn" title=${reason}>no quorum</span>`;
   return next_ms ? html`<time title=${moment(next_ms)}>in ${roughly(next_ms - now())}</time>` : "–";
 }
 
@@ -19,9 +20,9 @@ function last({ last_id, last_ms, last_state }) {
 const COLUMNS = [
   [
     "Task",
-    ({ name, namespace, cron, timezone }) => html`<a href=${link("tasks", { name, namespace })}>${name}</a>
+    ({ name, namespace, agent, cron, timezone }) => html`<a href=${link("tasks", { name, namespace })}>${name}</a>
       ${namespace !== "default" && html` <span class="tag">${namespace}</span>`}
-      <p class="hint"><code>${cron}</code> ${timezone}</p>`,
+      <p class="hint"><bdi>${agent}</bdi> <code>${cron}</code> ${timezone}</p>`,
   ],
   ["Offered on", ({ nodes }) => html`<bdi>${names(nodes)}</bdi>`, "wide"],
   ["Last run", last],
@@ -35,7 +36,7 @@ export function Schedules() {
       <${Live} of=${schedules}>
         ${(rows) => rows.length
           ? html`<${LongTable} first=${100} columns=${COLUMNS} rows=${rows}
-              keyOf=${({ namespace, name, cron, timezone }) => [namespace, name, cron, timezone].join("/")} />`
+              keyOf=${({ namespace, name, agent, cron, timezone }) => [namespace, name, agent, cron, timezone].join("/")} />`
           : html`<${Empty} title="No schedules">A task that is declared with <code>cron=</code> appears here.<//>`}
       <//>
     <//>
