@@ -55,10 +55,10 @@ def print_details(out: Output, task: dict[str, Any], options: list[str]) -> None
         elif field == "queued_signals":
             field = "signals"
             value = "not received yet: " + ", ".join(f"{name!r} ({count})" for name, count in value.items())
-        elif field == "pause_requested":
-            if not value or task["state"] == "paused":
+        elif field in ("pause_requested", "cancel_requested"):
+            if not value or (field, task["state"]) == ("pause_requested", "paused"):
                 continue
-            field, value = "pause", "requested"
+            field, value = field.split("_")
         _print_field(out, field, value)
 
     print_history(out, task)

@@ -36,7 +36,7 @@ class TaskSummary:
     ``ended_ms`` is the time of its end, or None. ``parent`` is the id of the task whose child it is, or None.
     ``provisional``: it has ended, but no majority of its keepers is known to have that end, so it may be replaced.
     ``reason`` is a short form of ``TaskHandle.reason``. ``held``: ``resolve(accept=True)`` would continue it.
-    ``pause_requested``: it is paused, or will pause at its next step.
+    ``pause_requested``: it is paused, or will pause at its next step. ``cancel_requested``: its cancel is pending.
     """
 
     id: str
@@ -59,6 +59,7 @@ class TaskSummary:
     reason: str = field(default="", compare=False)
     held: bool = False
     pause_requested: bool = False
+    cancel_requested: bool = False
 
     def as_dict(self) -> dict[str, Any]:
         """Return the fields as a dict of plain values, suitable for JSON."""
@@ -195,4 +196,5 @@ def summary(id: str, head: Head, state: State, is_provisional: bool, reason: str
         reason=reason,
         held=head.is_held,
         pause_requested=head.request == "pause" and state not in ENDED,
+        cancel_requested=head.request == "cancel" and state not in ENDED,
     )
