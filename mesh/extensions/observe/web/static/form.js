@@ -94,6 +94,14 @@ function hintOf({ kind, schema }) {
   return kind in PATTERNS ? kind : "";
 }
 
+/** Enter sends a text of one line, as in any form. Shift+Enter begins a second line. */
+function submitOnEnter(event) {
+  const { key, shiftKey, isComposing, repeat, target } = event;
+  if (key !== "Enter" || shiftKey || isComposing || target.value.includes("\n")) return;
+  event.preventDefault();
+  if (!repeat) target.form.requestSubmit();
+}
+
 function Control({ field, id }) {
   const { kind, schema, name } = field;
   const required = field.isRequired && !schema.isNullable;
@@ -119,6 +127,7 @@ function Control({ field, id }) {
   const check = ({ target }) =>
     target.setCustomValidity(kind === "json" && target.value && !isJson(target.value) ? "This is not valid JSON." : "");
   return html`<textarea ...${common} class=${kind} rows="1" spellcheck=${kind === "string"} onInput=${check}
+    onKeyDown=${kind === "json" ? null : submitOnEnter} title=${kind === "json" ? null : "Shift+Enter adds a line"}
     defaultValue=${field.text} placeholder=${preset ?? EXAMPLES.get(schema.format)} />`;
 }
 
