@@ -39,7 +39,7 @@ ALLOWED = {
         table-get* table-changed* table-select* table-watch table-put table-add table-delete table-save table-revert
         table-batch table-get-many* table-expire table-lacking* table-fill table-clear table-defaults
         trash-delete trash-revert trash-batch trash-list* trash-undelete trash-empty
-        sql* sql-preview* space-tables* table-records*""",
+        sql* sql-preview* space-tables* table-records* table-count*""",
 }
 
 

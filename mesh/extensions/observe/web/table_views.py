@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing, suppress
 from datetime import datetime, time, timedelta
 from itertools import islice
-from typing import Any
+from typing import Annotated, Any, TypeAlias
 
 import msgspec
 
@@ -24,15 +24,18 @@ from gossamer.mesh.base.excerpts import MORE, excerpt
 from gossamer.mesh.control.sql_answer import SqlAnswer
 from gossamer.mesh.control.sql_requests import SqlQuery, stored_tables
 from gossamer.mesh.control.state_requests import Key, SpaceQuery
-from gossamer.mesh.core.control_request import Limit
+from gossamer.mesh.core.control_request import Limit, NotSo
 from gossamer.mesh.core.node import CoreNode
 from gossamer.mesh.extensions.observe.web.control import existing_space
 from gossamer.mesh.extensions.observe.web.json_values import as_line
+from gossamer.mesh.state.space import Space
 
 CELL_CHARS = 300
 COLUMNS_MAX = 60
 TABLES_MAX = 1000
 ROWS_IN_ONE_TURN = 25
+
+Offset: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
 
 
 class SpaceTables(SpaceQuery, frozen=True, tag="space-tables"):
@@ -41,7 +44,7 @@ class SpaceTables(SpaceQuery, frozen=True, tag="space-tables"):
     async def answer(self, node: CoreNode) -> Any:
         space = existing_space(node, self.space)
         models = space._table_models()
-        keys = sorted({*stored_tables(space._doc), *_tables_of_defaults(space._doc), *models})
+        keys = _table_keys(space)
 
         def columns(key: str) -> list[str] | None:
             return ["_id", *(column.name for column in columns_of(models[key].model))] if key in models else None
@@ -50,41 +53,71 @@ class SpaceTables(SpaceQuery, frozen=True, tag="space-tables"):
 
 
 class TableRecords(SpaceQuery, frozen=True, tag="table-records"):
-    """The first ``limit`` records of a table, with their stored fields. It needs neither a model nor an index."""
+    """``limit`` records of a table after the first ``offset``, with their stored fields. It needs no model or index."""
 
     table: Key
+    offset: Offset = 0
     limit: Limit = 50
 
     async def answer(self, node: CoreNode) -> Any:
         records: list[tuple[str, dict[str, Any]]] = []
         space = existing_space(node, self.space)
-        doc = space._doc
         given = space._table_models().get(self.table)
         times = {} if given is None else _time_fields(given)
-        ids = ids_in(doc, self.table)
-        while len(records) <= self.limit and (some := list(islice(ids, ROWS_IN_ONE_TURN))):
-            for id, plain in zip(some, plain_records(doc, self.table, some), strict=True):
-                if plain is not ABSENT:
+        passed = 0
+        async with aclosing(_batches_of(space._doc, self.table)) as batches:
+            async for batch in batches:
+                for id, plain in batch[max(0, self.offset - passed) :][: self.limit + 1 - len(records)]:
                     fields = _with_sql_times(plain, times) if type(plain) is dict else {"(value)": plain}
                     records.append((id, {name: _shortened(value) for name, value in fields.items()}))
-            await asyncio.sleep(0)
+                passed += len(batch)
+                if len(records) > self.limit:
+                    break
+        if not passed and self.table not in _table_keys(space):
+            raise NotSo(f"the space {self.space!r} has no table {self.table!r}")
         stored = {name for _, fields in records for name in fields}
         declared = [] if given is None else [name for name in given.model.shape.fields if name in stored]
         names = [*declared, *sorted(stored.difference(declared))]
         rows = [(id, *map(fields.get, names[:COLUMNS_MAX])) for id, fields in records]
-        return await _grid(("_id", *names), rows, self.limit)
+        return await _grid(("_id", *names), rows, self.limit) | {"offset": self.offset}
+
+
+class TableCount(SpaceQuery, frozen=True, tag="table-count"):
+    """The number of records in a table. It reads them all, so the page asks for it less often than for the records."""
+
+    table: Key
+
+    async def answer(self, node: CoreNode) -> Any:
+        return sum([len(batch) async for batch in _batches_of(existing_space(node, self.space)._doc, self.table)])
 
 
 class SqlPreview(SqlQuery, frozen=True, tag="sql-preview"):
-    """The first ``limit`` rows of a statement, their ``count``, and the ``warnings``. See ``SqlQuery`` for ``seen``."""
+    """``limit`` rows of a statement after the first ``offset``, the ``count`` of all, and the ``warnings``.
 
+    See ``SqlQuery`` for ``seen``.
+    """
+
+    offset: Offset = 0
     limit: Limit = 50
 
     async def answer(self, node: CoreNode) -> Any:
         result, head, _ = await self.run(node)
-        grid = await _grid(result.columns, result.rows, self.limit)
+        grid = await _grid(result.columns, result.rows[self.offset :], self.limit)
         warnings = [text for _, text in SqlAnswer(**head).warnings()]
-        return grid | {"count": len(result.rows), "seen": head["seen"], "warnings": warnings}
+        return grid | {"offset": self.offset, "count": len(result.rows), "seen": head["seen"], "warnings": warnings}
+
+
+async def _batches_of(doc: Document, table: str) -> AsyncGenerator[list[tuple[str, Any]], None]:
+    """Yield the ids and plain values of a table's records in order, a few in each turn of the event loop."""
+    ids = ids_in(doc, table)
+    while some := list(islice(ids, ROWS_IN_ONE_TURN)):
+        plains = plain_records(doc, table, some)
+        yield [(id, plain) for id, plain in zip(some, plains, strict=True) if plain is not ABSENT]
+        await asyncio.sleep(0)
+
+
+def _table_keys(space: Space) -> list[str]:
+    return sorted({*stored_tables(space._doc), *_tables_of_defaults(space._doc), *space._table_models()})
 
 
 def _tables_of_defaults(doc: Document) -> list[str]:

@@ -1,14 +1,15 @@
 // The view Tables: the records of a table, and a query in SQL that follows their changes.
 
 import { useLive, useWatched } from "./api.js";
-import { counted } from "./format.js";
-import { Card, Empty, Live, LongTable, More, Notice, ROWS_MAX, Table } from "./parts.js";
+import { count, counted } from "./format.js";
+import { Card, Empty, Live, LongTable, Notice, ROWS_MAX, Table } from "./parts.js";
 import { html, useEffect, useState } from "./preact.js";
 import { go, link } from "./route.js";
 import { StateHeading } from "./stores.js";
 
-const FIRST = 50;
+const PAGE = 100; // rows
 const EVERY_MS = 3000;
+const COUNT_EVERY_MS = 10_000;
 const SPACES_EVERY_MS = 30_000; // the node measures its spaces for this answer
 
 const quoted = (name) => `"${name.replaceAll('"', '""')}"`;
@@ -16,41 +17,56 @@ const shellWord = (text) => (/^[\w./:=-]+$/.test(text) ? text : `'${text.replace
 
 const Cell = ({ text }) => (text === null ? html`<span class="null">NULL</span>` : html`<bdi>${text}</bdi>`);
 
-function Grid({ columns, rows, has_more, hidden_columns, limit, onMore }) {
+/** Moves through `total` rows, which may not be counted yet. The shown ones follow the first `offset`. */
+function Pages({ offset, shown, total, hasMore, onOffset }) {
+  const last = Math.max(0, Math.ceil((total ?? 0) / PAGE) - 1) * PAGE;
+  const button = (text, to, isPossible) => html`<button disabled=${!isPossible} onClick=${() => onOffset(to)}>${text}</button>`;
+  return (offset > 0 || hasMore) && html`<nav class="pages" aria-label="Pages">
+    ${button("First", 0, offset > 0)}${button("Previous", offset - PAGE, offset > 0)}
+    <span>${shown ? `${count(offset + 1)} to ${count(offset + shown)}` : "Beyond the end"}${total != null && ` of ${count(total)}`}</span>
+    ${button("Next", offset + PAGE, hasMore)}${button("Last", last, hasMore && last > offset)}
+  </nav>`;
+}
+
+function Grid({ columns, rows, has_more, hidden_columns, offset, total, onOffset }) {
   const numbered = rows.map((cells, at) => ({ cells, at }));
-  return html`<div class="grid-of-values">
+  return html`<${Pages} offset=${offset} shown=${rows.length} total=${total} hasMore=${has_more} onOffset=${onOffset} />
+    <div class="grid-of-values">
       <${Table} rows=${numbered} keyOf=${(row) => row.at} columns=${columns.map(({ name, is_number }, at) => [
         html`<bdi>${name}</bdi>`,
         ({ cells }) => html`<${Cell} text=${cells[at]} />`,
         is_number ? "number" : null,
       ])} />
     </div>
-    ${hidden_columns > 0 && html`<footer class="more">Not shown: ${counted(hidden_columns, "further column")}.</footer>`}
-    ${has_more && html`<${More} shown=${limit} onMore=${onMore} />`}`;
+    ${hidden_columns > 0 && html`<footer class="more">Not shown: ${counted(hidden_columns, "further column")}.</footer>`}`;
 }
 
 function Records({ space, table }) {
-  const [limit, setLimit] = useState(FIRST);
-  const found = useLive("table-records", { space, table, limit }, EVERY_MS);
-  return html`<${Card} title=${table} id="records" aside="Stored values, in the order of their ids">
+  const [offset, setOffset] = useState(0);
+  const found = useLive("table-records", { space, table, offset, limit: PAGE }, EVERY_MS);
+  const all = useLive(found.data?.has_more || offset > 0 ? "table-count" : null, { space, table }, COUNT_EVERY_MS);
+  const { rows, has_more, offset: first } = found.data ?? {};
+  const total = rows && !has_more && (rows.length || !first) ? first + rows.length : all.data;
+  const aside = total > 0 && `${counted(total, "record")}, as stored, in the order of their ids`;
+  return html`<${Card} title=${table} id="records" aside=${aside}>
     <${Live} of=${found}>
-      ${(grid) => grid.rows.length
-        ? html`<${Grid} ...${grid} limit=${limit} onMore=${setLimit} />`
+      ${(grid) => rows.length || first
+        ? html`<${Grid} ...${grid} total=${total} onOffset=${setOffset} />`
         : html`<${Empty} title="This table has no records" />`}
     <//>
   <//>`;
 }
 
 function Result({ space, statement }) {
-  const [limit, setLimit] = useState(FIRST);
-  const found = useWatched("sql-preview", { space, statement, limit });
+  const [offset, setOffset] = useState(0);
+  const found = useWatched("sql-preview", { space, statement, offset, limit: PAGE });
   const state = found.error ? "stopped" : "live";
   return html`<${Card} title="Result" id="result"
     aside=${found.data && html`${counted(found.data.count, "row")} <span class="badge ${found.error ? "bad" : "good"}">${state}</span>`}>
     <${Live} of=${found}>
       ${(grid) => html`${grid.warnings.map((text) => html`<${Notice}>${text}.<//>`)}
-        <${Grid} ...${grid} limit=${limit} onMore=${setLimit} />
-        ${!grid.rows.length && html`<${Empty} title="No rows">They appear here as soon as there are some.<//>`}`}
+        <${Grid} ...${grid} total=${grid.count} onOffset=${setOffset} />
+        ${!grid.count && html`<${Empty} title="No rows">They appear here as soon as there are some.<//>`}`}
     <//>
   <//>`;
 }

@@ -49,6 +49,27 @@ async def test_records_are_shown_as_stored_also_without_a_model(tmp_path: Path) 
         assert status == 422 and "--model sales=MODULE:CLASS" in refusal["error"]
 
 
+async def test_pages_have_each_record_once_and_the_count_agrees(tmp_path: Path) -> None:
+    async with served(tmp_path) as page:
+        page.nodes[0].space().defaults({"sales": {"000": Sale("a deleted default leaves its id")}})
+        sales = page.nodes[0].table("sales", Sale)
+        sales.update({f"{number:03}": Sale("tea") for number in range(1, 130)})
+        for number in range(0, 130, 3):
+            del sales[f"{number:03}"]
+        expected = [f"{number:03}" for number in range(130) if number % 3]
+        assert await page.post("table-count", {"table": "sales"}) == (200, len(expected))
+        for limit in (7, 43):
+            offsets = range(0, len(expected), limit)
+            grids = [
+                (await page.post("table-records", {"table": "sales", "offset": at, "limit": limit}))[1]
+                for at in offsets
+            ]
+            assert [row[0] for grid in grids for row in grid["rows"]] == expected
+            assert [grid["has_more"] for grid in grids] == [True] * (len(grids) - 1) + [False]
+        status, refusal = await page.post("table-records", {"table": "sails"})
+        assert status == 422 and "no table 'sails'" in refusal["error"]
+
+
 async def test_a_query_is_cut_to_what_the_page_shows_and_waits_for_another_result(tmp_path: Path) -> None:
     async with served(tmp_path) as page:
         sales = page.nodes[0].table("sales", Sale)
