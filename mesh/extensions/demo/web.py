@@ -51,7 +51,7 @@ class Playground:
     def locate(self) -> Path:
         """The data directory of the node whose view the page shows."""
         if not (running := self.running()):
-            raise NoNode("no demo node is running", "restore one")
+            raise NoNode("no demo node is running", "restart or thaw one in the view Mesh")
         return running[0].data
 
     async def act(self, fields: dict[str, Any]) -> list[dict[str, str]]:

@@ -7,7 +7,7 @@ import { count, counted, duration, json, largest, names, percent, seconds, sum }
 import {
   Badge, Card, Empty, Guard, Heading, Live, LongTable, Missing, Notice, Problem, ReadOnly, Search, Table, Tiles, Value,
 } from "./parts.js";
-import { html, useContext, useState } from "./preact.js";
+import { html, useContext, useEffect, useState } from "./preact.js";
 import { link } from "./route.js";
 
 const EVERY_MS = 4000;
@@ -142,7 +142,8 @@ function Outcome({ offer, action: { data, tookMs } }) {
     <${Problem} error=${error} />`;
 }
 
-function Try({ offer }) {
+/** `children` come before the form. */
+function Try({ offer, children }) {
   const action = useAction();
   const isTask = offer.kind === "task";
   const wanted = { namespace: offer.agent.namespace, agent: offer.agent.name, version: offer.version || null };
@@ -152,6 +153,7 @@ function Try({ offer }) {
       : action.run(offer.streams ? "call-stream" : "call", { ...wanted, capability: offer.name, arguments: value, is_external: true });
   return html`<${Card} title=${isTask ? "Submit a task" : "Try a call"} id="try">
     <div class="body">
+      ${children}
       ${useContext(Session).may_write
         ? html`<${Guard}>
             <${SchemaForm} schema=${offer.arguments} label="Arguments" submit=${isTask ? "Submit" : "Call"}
@@ -161,6 +163,35 @@ function Try({ offer }) {
       <${Problem} error=${action.error} />
       ${action.isDone && html`<${Outcome} offer=${offer} action=${action} />`}
     </div>
+  <//>`;
+}
+
+/** A form for any task that an agent offers. */
+export function SubmitTask() {
+  const agents = useLive("agents", { all_versions: true }, EVERY_MS);
+  const [chosen, setChosen] = useState(null);
+  const tasks = [...Map.groupBy(agents.data ?? [], (each) => keyOf(each.namespace, each.name))]
+    .flatMap(([agent, same]) => offersOf(same).map((offer) => ({ ...offer, key: agent + offer.key })))
+    .filter((offer) => offer.kind === "task")
+    .sort((one, other) => one.name.localeCompare(other.name) || one.key.localeCompare(other.key));
+  // An agent that joins or leaves must not put another task behind the form.
+  if (chosen && !tasks.some(({ key }) => key === chosen.key)) tasks.push(chosen);
+  const offer = tasks.find(({ key }) => key === chosen?.key) ?? tasks[0];
+  useEffect(() => setChosen(offer), [offer?.key]);
+  const titleOf = ({ name, version, agent }) =>
+    [name, version && version !== "1" && `version ${version}`, `of ${agent.name}`, agent.namespace !== "default" && `in ${agent.namespace}`]
+      .filter(Boolean).join(" ");
+  return html`<${Live} of=${agents}>
+    ${() => offer
+      ? html`<${Try} offer=${offer}>
+          <label class="form field">Task
+            <select value=${offer.key} onChange=${({ target }) => setChosen(tasks.find(({ key }) => key === target.value))}>
+              ${tasks.map((each) => html`<option value=${each.key}>${titleOf(each)}</option>`)}
+            </select>
+          </label>
+          ${offer.description && html`<p class="hint">${offer.description}</p>`}
+        <//>`
+      : html`<${Card} id="try"><${Empty} title="No agent offers a task">Start one with <code>gossamer run FILE.py</code>.<//><//>`}
   <//>`;
 }
 

@@ -15,6 +15,7 @@ const WATCH_MS = 50_000; // above a statement's usual limit of 30 s, and below t
 
 const WATCH_PAUSE_MS = 250; // people read no faster
 const OUTAGE_PAUSE_MS = 2000;
+const UNCERTAIN = "check whether it had its effect before you repeat it";
 
 /** Reports "changed" after a write, and "unauthorized" if a token is needed. */
 export const events = new EventTarget();
@@ -87,7 +88,7 @@ async function ask(name, fields, limitMs, stopped) {
   } catch {
     if (!late.aborted) throw new Failure(0, "the server of this page does not answer", "check that it still runs");
     const text = `the node has not answered for ${limitMs / 1000} s`;
-    const remedy = stopped ? "it may be frozen or overloaded" : "check whether this had its effect before you repeat it";
+    const remedy = stopped ? "it may be frozen or overloaded" : UNCERTAIN;
     throw new Failure(PULSES.includes(name) ? 0 : 408, text, remedy);
   }
   const skew = Date.parse(response.headers.get("Date")) - Date.now();
@@ -187,8 +188,20 @@ export function useWatched(name, fields) {
   return state;
 }
 
-/** The answer to a request that changes something. Throws a Failure. */
-export const write = (name, fields) => ask(name, fields, WRITE_MS);
+/** The answer to a request that is sent once. Throws a Failure. */
+export const read = (name, fields, stopped) => ask(name, fields, READ_MS, stopped);
+
+/**
+ * The answer to a request that changes something. Throws a Failure. That may be shown long after an outage, so it says
+ * what became of the request. The frame of the page says whether the outage lasts.
+ */
+export async function write(name, fields) {
+  try {
+    return await ask(name, fields, WRITE_MS);
+  } catch (failed) {
+    throw failed.isOutage ? new Failure(failed.status, "this request got no answer", UNCERTAIN) : failed;
+  }
+}
 
 /** A request that a person sends: `run(name, fields)` returns whether it succeeded, and refreshes all views. */
 export function useAction() {

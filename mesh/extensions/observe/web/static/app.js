@@ -9,7 +9,7 @@ import { Locks } from "./locks.js";
 import { Mesh } from "./mesh.js";
 import { Empty, Guard, Live, Notice } from "./parts.js";
 import { html, render, useEffect, useLayoutEffect, useRef, useState } from "./preact.js";
-import { Inbox } from "./questions.js";
+import { Inbox, useAskingCount } from "./questions.js";
 import { link, useRoute } from "./route.js";
 import { Schedules } from "./schedules.js";
 import { Space, Spaces } from "./state.js";
@@ -21,7 +21,6 @@ import { Trace, Traces } from "./trace.js";
 
 const THEME = "gossamer.theme";
 const THEMES = ["auto", "light", "dark"];
-const COUNTED_MAX = 99; // tasks in the badge of the inbox
 
 // Each view with its section, and the parts of its address that name its subject.
 const VIEWS = new Map([
@@ -72,8 +71,8 @@ function ThemeButton() {
 }
 
 function InboxCount() {
-  const { data } = useLive("task-list", { is_asking: true, limit: COUNTED_MAX }, 10_000);
-  return data?.tasks.length > 0 && html`<span class="count">${data.tasks.length}${data.has_more && "+"}</span>`;
+  const asking = useAskingCount(10_000);
+  return Boolean(asking) && html`<span class="count">${asking}</span>`;
 }
 
 /** A double click, or Enter held down, counts once. The second one may also meet another button in the same place. */

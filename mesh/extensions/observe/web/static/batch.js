@@ -1,15 +1,17 @@
 // One command for the selected tasks of a list.
 
-import { events, write } from "./api.js";
+import { events, read, write } from "./api.js";
 import { count, counted } from "./format.js";
-import { Notice, Problem, WriteButton } from "./parts.js";
-import { html, useState } from "./preact.js";
+import { ENDED, Notice, Problem, WriteButton } from "./parts.js";
+import { html, useEffect, useState } from "./preact.js";
 import { link } from "./route.js";
 
 const BATCH = 50; // tasks in one request
 const REMARKS_MAX = 10;
+const FOLLOW_PAUSE_MS = 1000;
 
 export const ACCEPT_WARNING = "Check the reason first: a task that continues may repeat an effect, such as a payment.";
+export const CANCEL_WAITS = "A running “once” ends first, and its task may still complete.";
 
 // A parent retries the children that it needs.
 const isRetried = (task, all) => task.state === "failed" && !all.some(({ id, state }) => id === task.parent && state === "failed");
@@ -17,14 +19,48 @@ const isRetried = (task, all) => task.state === "failed" && !all.some(({ id, sta
 const COMMANDS = [
   { want: "retry", verb: "Retry", done: "retried", applies: isRetried, warning: "Finished steps stay. A child runs again even if its parent has handled the failure." },
   { want: "accept", verb: "Continue", done: "continued", applies: (task) => task.held, warning: ACCEPT_WARNING },
-  { want: "cancel", verb: "Cancel", done: "canceled", applies: (task) => task.ended_ms == null, warning: "This cannot be undone." },
+  { want: "cancel", verb: "Cancel", done: "canceled", applies: (task) => task.ended_ms == null && !task.cancel_requested, warning: "This cannot be undone." },
 ];
 
+/** The state in which each of the tasks `ids` has ended, by id. It asks until all have. */
+function useEnds(ids) {
+  const [ends, setEnds] = useState(new Map());
+  useEffect(() => {
+    const stop = new AbortController();
+    const queue = [...ids];
+    const found = new Map();
+    async function follow() {
+      while (queue.length && !stop.signal.aborted) {
+        for (const id of queue.splice(0, document.hidden ? 0 : BATCH)) {
+          const task = await read("task-show", { id }, stop.signal).catch(() => null);
+          if (ENDED.includes(task?.state)) found.set(id, task.state);
+          else queue.push(id);
+        }
+        if (!stop.signal.aborted) setEnds(new Map(found));
+        await new Promise((resolve) => setTimeout(resolve, FOLLOW_PAUSE_MS));
+      }
+    }
+    follow();
+    return () => stop.abort();
+  }, [ids.join()]);
+  return ends;
+}
+
 function Report({ command, outcomes, error, isBusy }) {
-  const done = outcomes.filter(({ outcome }) => outcome === "done").length;
-  const remarks = outcomes.filter(({ text }) => text);
-  return html`<${Notice} tone=${isBusy ? "busy" : done < command.ids.length ? "warn" : "good"}>
+  const accepted = outcomes.filter(({ outcome }) => outcome === "done").map(({ id }) => id);
+  // A cancel is only a request, so the ends of its tasks say what it has done.
+  const followed = command.want === "cancel" ? accepted : [];
+  const ends = useEnds(isBusy ? [] : followed);
+  const open = followed.filter((id) => !ends.has(id));
+  const escaped = followed.filter((id) => ends.has(id) && ends.get(id) !== "canceled");
+  const done = accepted.length - open.length - escaped.length;
+  const remarks = [
+    ...outcomes.filter(({ text }) => text),
+    ...escaped.map((id) => ({ id, text: `ended as ${ends.get(id)} before the cancel took effect` })),
+  ];
+  return html`<${Notice} tone=${isBusy || open.length ? "busy" : done < command.ids.length ? "warn" : "good"}>
       ${count(done)} of ${counted(command.ids.length, "task")} ${command.done}${isBusy ? "…" : "."}
+      ${open.length > 0 && ` Cancel requested for ${count(open.length)}. ${CANCEL_WAITS}`}
       ${remarks.slice(0, REMARKS_MAX).map(({ id, text }) => html`<p><a href=${link("task", { id })}><code>${id}</code></a> ${text}</p>`)}
       ${remarks.length > REMARKS_MAX && html`<p>and ${count(remarks.length - REMARKS_MAX)} more</p>`}
     <//>

@@ -10,7 +10,7 @@ const perSecond = (format) => (value) => (value == null ? format(value) : `${for
 
 // Each chart has a title, a format, and lines: [series, label, tone].
 const CHARTS = [
-  ["Tasks", figure, [["tasks_running", "running", "busy"], ["tasks_waiting", "waiting", "warn"]]],
+  ["Tasks", figure, [["tasks_running", "running", "busy"], ["tasks_waiting", "queued", "warn"]]],
   ["Tasks ended", perSecond(figure), [["tasks_completed_per_s", "completed", "good"], ["tasks_failed_per_s", "failed", "bad"]]],
   ["Calls", perSecond(figure), [["calls_per_s", "all", "busy"], ["errors_per_s", "errors", "bad"]]],
   ["Latency of calls", seconds, [["latency_s", "mean", "busy"]]],

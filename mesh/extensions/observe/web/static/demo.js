@@ -2,25 +2,34 @@
 
 import { useAction, useLive } from "./api.js";
 import { Card, Live, Problem } from "./parts.js";
-import { html } from "./preact.js";
+import { html, useState } from "./preact.js";
 
 const FAULTS = [["killed", "Kill", "Restart"], ["frozen", "Freeze", "Thaw"], ["cut", "Partition", "Heal"]];
 
-export function Faults() {
-  const nodes = useLive("demo");
+/** The buttons of one node. The server makes the changes of several nodes one after the other. */
+function Buttons({ node, fault }) {
   const action = useAction();
-  const button = ({ node, fault }, [name, cause, repair]) =>
-    html`<button class=${fault === name ? "primary" : null} disabled=${fault !== "" && fault !== name}
-      aria-label="${fault === name ? repair : cause} ${node}"
-      onClick=${() => action.isBusy || action.run("demo", { node, fault: fault ? "" : name })}>
-      ${fault === name ? repair : cause}
+  const [pressed, setPressed] = useState(null);
+  function button([name, cause, repair]) {
+    const text = fault === name ? repair : cause;
+    const isWorking = Boolean(action.isBusy) && name === pressed; // a disabled button would lose the focus
+    function press() {
+      if (isWorking) return;
+      setPressed(name);
+      action.run("demo", { node, fault: fault ? "" : name });
+    }
+    return html`<button class=${fault === name ? "primary" : null} aria-label="${text} ${node}" aria-disabled=${isWorking}
+      disabled=${action.isBusy ? !isWorking : fault !== "" && fault !== name} onClick=${press}>
+      ${isWorking ? "Working…" : text}
     </button>`;
-  return html`<${Card} title="Break something" id="faults" aside=${action.isBusy && "working…"}>
-    <${Live} of=${nodes}>
-      ${(rows) => html`<ul class="faults">
-        ${rows.map((row) => html`<li><b>${row.node}</b>${FAULTS.map((each) => button(row, each))}</li>`)}
-      </ul>`}
-    <//>
-    <${Problem} error=${action.error} />
-  <//>`;
+  }
+  return html`<li><b>${node}</b>${FAULTS.map(button)}</li>
+    ${action.error && html`<li class="problem"><${Problem} error=${action.error} /></li>`}`;
 }
+
+export const Faults = () =>
+  html`<${Card} title="Break something" id="faults">
+    <${Live} of=${useLive("demo")}>
+      ${(rows) => html`<ul class="faults">${rows.map((row) => html`<${Buttons} key=${row.node} ...${row} />`)}</ul>`}
+    <//>
+  <//>`;

@@ -2,10 +2,10 @@
 
 import { now, useLive } from "./api.js";
 import { counted, duration, moment } from "./format.js";
-import { Badge, Card, Empty, Facts, Heading, Live, LongTable, Missing, More, Table, Tabs, Value, When } from "./parts.js";
+import { Badge, Card, ENDED, Empty, Facts, Heading, Live, LongTable, Missing, More, Table, Tabs, Value, When } from "./parts.js";
 import { html, useMemo, useState } from "./preact.js";
 import { go, link } from "./route.js";
-import { ENDED, GoTo } from "./tasks.js";
+import { GoTo } from "./tasks.js";
 
 const FIRST = 50;
 const LIST_EVERY_MS = 5000; // each request reads the archives of all members
@@ -100,7 +100,7 @@ function List({ query, kind }) {
         ? html`<${Table} columns=${kind === "call" ? CALLS : TASKS} rows=${found.rows} keyOf=${(row) => row.row_id} />`
         : html`<${Nothing} query=${query} kind=${kind} archives=${found.archives} />`}
       ${found.next
-        ? html`<${More} shown=${limit} onMore=${setLimit} />`
+        ? html`<${More} shown=${limit} onMore=${setLimit} hasFilter />`
         : found.rows.length > 0 && html`<footer class="more">${counted(found.rows.length, kind)}</footer>`}
     </div>`}
   <//>`;

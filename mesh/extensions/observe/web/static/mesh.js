@@ -7,6 +7,7 @@ import { bytes, count, counted, duration, names, percent, roughly, sum } from ".
 import { Graph } from "./graph.js";
 import { Badge, Card, Facts, Heading, Live, LongTable, Missing, Notice, Search, Table, Tiles, toneOf } from "./parts.js";
 import { html, useContext, useMemo, useState } from "./preact.js";
+import { useAskingCount } from "./questions.js";
 import { link } from "./route.js";
 
 const FINDINGS_FIRST = 5;
@@ -44,6 +45,7 @@ const release = (member) => member.release ?? "–";
 const keeper = (member) => (member.keeper == null ? "–" : member.keeper ? "yes" : "no");
 
 function Summary({ topology, history }) {
+  const asking = useAskingCount(3000);
   const members = topology.members.filter((each) => !["left", "retired"].includes(each.condition));
   const alive = members.filter((each) => each.condition === "alive").length;
   const times = topology.links.map((each) => each.rtt_ms).sort((one, other) => one - other);
@@ -56,7 +58,8 @@ function Summary({ topology, history }) {
     ["Links", count(times.length)],
     ["Median round trip", duration(times[times.length >> 1])],
     ["Tasks running", total("tasks_running")],
-    ["Tasks waiting", total("tasks_waiting")],
+    ["Tasks queued", total("tasks_waiting")],
+    ["Awaiting an answer", asking ? html`<a href=${link("inbox")}>${asking}</a>` : count(asking)],
   ]} />`;
 }
 
@@ -183,7 +186,7 @@ export function Mesh({ query }) {
   const topology = useLive("topology", {}, 1000);
   const isLarge = topology.data?.members.length > 20;
   const history = useLive("metrics-history", {}, isLarge ? 30_000 : 5000);
-  const { actions } = useContext(Session);
+  const isDemo = useContext(Session).actions.includes("demo"); // its buttons need no node that answers
   return html`<${Heading} title="Mesh" />
     <${Live} of=${topology}>
       ${(data) => {
@@ -196,7 +199,7 @@ export function Mesh({ query }) {
             <//>
             <div class="stack">
               ${member && html`<${Member} topology=${data} member=${member} />`}
-              ${actions.includes("demo") && html`<${Faults} />`}
+              ${isDemo && html`<${Faults} />`}
               <${Voters} />
               <${Doctor} />
             </div>
@@ -204,5 +207,6 @@ export function Mesh({ query }) {
           <${History} history=${history} member=${member} />
           <${Members} topology=${data} history=${history.data} />`;
       }}
-    <//>`;
+    <//>
+    ${isDemo && !topology.data && topology.error && html`<div class="rescue"><${Faults} /></div>`}`;
 }

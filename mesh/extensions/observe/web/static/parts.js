@@ -6,6 +6,8 @@ import { html, useContext, useErrorBoundary, useLayoutEffect, useRef, useState }
 
 const VALUE_CHARS = 4000; // are shown of a value, until the reader asks for all
 
+export const ENDED = ["completed", "failed", "canceled", "rejected"];
+
 const TONES = new Map(
   Object.entries({
     good: "alive completed active ok running",
@@ -97,21 +99,21 @@ export const Table = ({ columns, rows, keyOf }) =>
     </table>
   </div>`;
 
-export const ROWS_MAX = 1000; // of any list; filters find the others
+export const ROWS_MAX = 1000; // in one answer of the node
 
 /** The end of a list that has more rows. */
-export const More = ({ shown, onMore }) =>
+export const More = ({ shown, onMore, hasFilter, max = ROWS_MAX }) =>
   html`<footer class="more">
-    ${shown < ROWS_MAX
-      ? html`<button onClick=${() => onMore(Math.min(2 * shown, ROWS_MAX))}>Show more</button>`
-      : `These are the first ${count(shown)}. Use a filter to find others.`}
+    ${shown < max
+      ? html`<button onClick=${() => onMore(Math.min(2 * shown, max))}>Show more</button>`
+      : `These are the first ${count(shown)}.${hasFilter ? " Use a filter to find others." : ""}`}
   </footer>`;
 
 /** A table of rows that are all known, and are shown in parts. */
 export function LongTable({ rows, first = 25, ...table }) {
   const [limit, setLimit] = useState(first);
   return html`<${Table} rows=${rows.slice(0, limit)} ...${table} />
-    ${rows.length > limit && html`<${More} shown=${limit} onMore=${setLimit} />`}`;
+    ${rows.length > limit && html`<${More} shown=${limit} onMore=${setLimit} max=${rows.length} />`}`;
 }
 
 export const Search = ({ label, value, onSearch }) =>

@@ -8,6 +8,13 @@ import { link } from "./route.js";
 
 const FIRST = 20;
 const EVERY_MS = 3000;
+const COUNTED_MAX = 99;
+
+/** How many tasks wait for an answer, such as 6 or "99+". It is undefined until the node has answered. */
+export function useAskingCount(everyMs) {
+  const { data } = useLive("task-list", { is_asking: true, limit: COUNTED_MAX }, everyMs);
+  return data?.has_more ? `${COUNTED_MAX}+` : data?.tasks.length;
+}
 
 export function Question({ task, question, aside, warning, onInput, onAnswered }) {
   const action = useAction();

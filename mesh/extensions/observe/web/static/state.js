@@ -136,7 +136,7 @@ export function Space({ query }) {
                 ["Size", (row) => bytes(row.bytes), "wide number"],
               ]} />`
             : html`<${Empty} title=${search ? "No key matches" : "This space is empty"} />`}
-          ${space.has_more && html`<${More} shown=${limit} onMore=${setLimit} />`}
+          ${space.has_more && html`<${More} shown=${limit} onMore=${setLimit} hasFilter />`}
         <//>`}
     <//>`;
 }

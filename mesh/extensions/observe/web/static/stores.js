@@ -29,7 +29,7 @@ export function Keys({ query: { store = "" } }) {
                 ["Value", ({ value }) => html`<code>${value}</code>`, "rest whole"],
                 ["Version", ({ version }) => String(version), "wide number"],
               ]} />
-              ${has_more && html`<${More} shown=${limit} onMore=${setLimit} />`}`
+              ${has_more && html`<${More} shown=${limit} onMore=${setLimit} hasFilter />`}`
           : html`<${Empty} title="No keys">Write one with <code>gossamer kv put</code>.<//>`}
       <//>
     <//>`;

@@ -1,14 +1,14 @@
 // One task: its state, what a person can do with it, and what it has done.
 
 import { Session, now, useAction, useLive } from "./api.js";
-import { ACCEPT_WARNING } from "./batch.js";
+import { ACCEPT_WARNING, CANCEL_WAITS } from "./batch.js";
 import { duration, moment, percent } from "./format.js";
 import { SchemaForm } from "./form.js";
-import { Badge, Card, Facts, Guard, Heading, Live, LongTable, Notice, Problem, ReadOnly, Tabs, Value, When, WriteButton, toneOf } from "./parts.js";
+import { Badge, Card, ENDED, Facts, Guard, Heading, Live, LongTable, Notice, Problem, ReadOnly, Tabs, Value, When, WriteButton, toneOf } from "./parts.js";
 import { html, useContext, useEffect, useState } from "./preact.js";
 import { Question } from "./questions.js";
 import { link } from "./route.js";
-import { ENDED, Progress } from "./tasks.js";
+import { Progress } from "./tasks.js";
 import { TraceTree } from "./trace.js";
 import { Waterfall } from "./waterfall.js";
 
@@ -25,6 +25,7 @@ function Commands({ task, action, onSignal }) {
     action.run("task-wish", { id: task.id, want });
   };
   if (!isOpen) return task.can_retry && button("Retry", command("retry"), "primary");
+  if (task.cancel_requested) return button("Signal…", onSignal); // its clean-up may wait for one
   if (isAsking) {
     return html`${button("Yes, cancel it", command("cancel"), "danger")}${button("Keep it", () => setAsking(false))}`;
   }
@@ -188,6 +189,7 @@ function Details({ task, query }) {
     <//>
     <${Problem} error=${action.error} />
     ${sent && html`<${Notice} tone="good">The signal <bdi>${sent}</bdi> was sent.<//>`}
+    ${task.cancel_requested && html`<${Notice}><b>Cancel requested.</b> ${CANCEL_WAITS}<//>`}
     ${task.held && html`<${Held} task=${task} />`}
     ${(isOpen || task.cleaning_up) && task.reason && !task.held && !task.questions.length && html`<${Notice}>${task.reason}<//>`}
     ${task.provisional &&

@@ -1,13 +1,12 @@
 // The view Tasks: a list with filters.
 
+import { SubmitTask } from "./agents.js";
 import { Session, now, useLive } from "./api.js";
 import { Batch } from "./batch.js";
 import { counted, duration, percent } from "./format.js";
-import { Badge, Card, Empty, Heading, Live, Missing, More, Table, Tabs, When } from "./parts.js";
+import { Badge, Card, ENDED, Empty, Heading, Live, Missing, More, Table, Tabs, When, WriteButton } from "./parts.js";
 import { html, useContext, useMemo, useState } from "./preact.js";
 import { go, link } from "./route.js";
-
-export const ENDED = ["completed", "failed", "canceled", "rejected"];
 
 const FIRST = 50;
 const [EVERY_MS, SEARCH_EVERY_MS] = [2000, 30_000]; // a search by key or argument reads many tasks
@@ -33,6 +32,7 @@ const COLUMNS = [
     (task) => html`<a href=${link("task", { id: task.id })}>${task.name}</a>
       ${task.namespace !== "default" && html` <span class="tag">${task.namespace}</span>`}
       ${task.parent && html` <span class="tag">child</span>`}
+      ${task.cancel_requested && html` <span class="badge warn">cancel requested</span>`}
       ${task.provisional && html` <span class="tag">provisional</span>`}
       <div class="narrow hint"><${When} ms=${task.at_ms} /><div class="brief"><${Detail} task=${task} /></div></div>`,
     "subject",
@@ -94,12 +94,19 @@ export function Tasks({ query }) {
   const since_ms = useMemo(() => SINCE.has(query.since) ? Math.round(now() - SINCE.get(query.since)) : null, [query.since, minute]);
   const { may_write } = useContext(Session);
   const [selected, setSelected] = useState(new Set());
+  const [isSubmitting, setSubmitting] = useState(false);
   const { name, namespace, state, key, argument } = query;
   const filters = { name, namespace, key, argument, since_ms, ...(GROUP_FILTERS.get(state) ?? { state }) };
   const list = useLive("task-list", { ...filters, limit }, key || argument ? SEARCH_EVERY_MS : EVERY_MS);
   const shown = list.data?.tasks ?? [];
   const columns = may_write ? [selectionColumn(shown, selected, setSelected), ...COLUMNS] : COLUMNS;
-  return html`<${Heading} title="Tasks"><${GoTo} view="task" label="Id or key" /><//>
+  return html`<${Heading} title="Tasks">
+      <${GoTo} view="task" label="Id or key" />
+      <${WriteButton} kind=${isSubmitting ? null : "primary"} onClick=${() => setSubmitting(!isSubmitting)}>
+        ${isSubmitting ? "Close the form" : "Submit a task…"}
+      <//>
+    <//>
+    ${isSubmitting && html`<${SubmitTask} />`}
     <${Filters} query=${query} tasks=${shown} />
     ${may_write && html`<${Batch} tasks=${shown.filter(({ id }) => selected.has(id))} onDone=${() => setSelected(new Set())} />`}
     <${Card} id="tasks">
@@ -111,9 +118,9 @@ export function Tasks({ query }) {
             ? html`<${Table} columns=${columns} rows=${tasks} keyOf=${(task) => task.id} />`
             : Object.values(filters).some(Boolean)
               ? html`<${Empty} title="No task matches"><a href=${link("tasks")}>Clear the filters</a><//>`
-              : html`<${Empty} title="No tasks yet">Submit one with <code>gossamer task submit</code>.<//>`}
+              : html`<${Empty} title="No tasks yet">Submit one ${may_write && "above, or "}with <code>gossamer task submit</code>.<//>`}
           ${has_more
-            ? html`<${More} shown=${limit} onMore=${setLimit} />`
+            ? html`<${More} shown=${limit} onMore=${setLimit} hasFilter />`
             : tasks.length > 0 && html`<footer class="more">${counted(tasks.length, "task")}</footer>`}
         </div>`}
       <//>

@@ -26,16 +26,18 @@ FLAGS = (
     "--remote-debugging-port=0", "--disable-extensions", "--disable-default-apps", "--window-size=400,300",
     "--disable-features=SpareRendererForSitePerProcess,BackForwardCache,WebUIOmniboxPopup,WebUIOmniboxAimPopup",
 )  # fmt: skip
-KEYS = {"Enter": (13, "\r"), "Tab": (9, ""), " ": (32, " ")}
+KEYS = {"Enter": (13, "\r"), "Tab": (9, ""), " ": (32, " "), "r": (82, "r")}
+SHIFT = 8
 POLL_S = 0.1
 
 
 @contextmanager
 def chromium(profile: Path) -> Iterator[str]:
-    """Run it, and yield the address of its DevTools."""
+    """Run it, and yield the address of its DevTools. ``profile`` is also its home, where it looks for certificates."""
     as_root = ["--no-sandbox"] if os.geteuid() == 0 else []
     command = [str(CHROMIUM), *FLAGS, *as_root, f"--user-data-dir={profile}", "about:blank"]
-    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, start_new_session=True) as process:
+    home = {**os.environ, "HOME": str(profile)}
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, env=home, start_new_session=True) as process:
         try:
             assert process.stderr is not None
             yield next(line.split()[-1] for line in process.stderr if line.startswith("DevTools listening"))
@@ -97,11 +99,12 @@ class Tab:
     async def focus(self, selector: str, text: str = "") -> None:
         await self.until(f"(found => (found?.focus(), found === document.activeElement))({_first(selector, text)})")
 
-    async def press(self, *keys: str) -> None:
+    async def press(self, *keys: str, shift: bool = False) -> None:
         for key in keys:
             code, text = KEYS[key]
-            await self.send("Input.dispatchKeyEvent", type="keyDown", key=key, windowsVirtualKeyCode=code, text=text)
-            await self.send("Input.dispatchKeyEvent", type="keyUp", key=key, windowsVirtualKeyCode=code)
+            event = {"key": key, "windowsVirtualKeyCode": code, "modifiers": SHIFT * shift}
+            await self.send("Input.dispatchKeyEvent", type="keyDown", text=text, **event)
+            await self.send("Input.dispatchKeyEvent", type="keyUp", **event)
 
     async def type(self, text: str) -> None:
         await self.send("Input.insertText", text=text)

@@ -66,13 +66,13 @@ async def test_a_kill_a_partition_and_a_heal_appear(tab: Tab) -> None:
             await tab.counts(".graph .link", 3)
             await tab.counts(".graph .cut", 0)
 
-            await tab.counts("#faults .aside", 0)
+            await tab.counts("#faults [aria-disabled=true]", 0)
             await tab.use("[aria-label='Kill ben']")
             await tab.shows(".graph [data-condition=crashed]", "ben")
             await tab.counts(".graph .cut", 0)
             await tab.shows(".tiles", "2 of 3")
 
-            await tab.counts("#faults .aside", 0)
+            await tab.counts("#faults [aria-disabled=true]", 0)
             await tab.use("[aria-label='Kill cal']")
             await tab.shows("main .notice", "Mesh not reached")
         await tab.shows("main .notice", "Not connected")

@@ -148,6 +148,13 @@ def test_the_page_sends_each_allowed_request_and_never_parses_markup() -> None:
     assert not re.findall(r"(?i)innerHTML|insertAdjacentHTML|document\.write|https?://", source)
 
 
+async def test_a_task_has_the_name_of_the_token_that_submitted_it(tmp_path: Path) -> None:
+    (tokens := tmp_path / "tokens").write_text(f"{TOKEN} kim\n")
+    async with served(tmp_path, tokens=tokens, write=True) as page:
+        await page.post("task-submit", {"name": "pay", "by": "another"}, headers=bearer(TOKEN))
+        assert [task.by for task in await page.nodes[0].tasks()] == ["kim"]
+
+
 async def test_bad_input_gets_its_cause(tmp_path: Path) -> None:
     async with served(tmp_path) as page:
         for body, kind, status, words in (
