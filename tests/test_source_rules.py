@@ -583,7 +583,6 @@ INTROSPECTING = (
     "mesh/extensions/agents/fingerprints.py",
     "mesh/extensions/blobs/sources.py",
     "mesh/extensions/mcp/transports.py",
-    "mesh/extensions/tasks/execution/call_sites.py",
     "mesh/extensions/tasks/execution/context.py",
     "mesh/extensions/tasks/execution/forgotten.py",
     "mesh/extensions/tasks/execution/names.py",

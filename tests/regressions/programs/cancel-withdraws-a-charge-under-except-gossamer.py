@@ -1,4 +1,4 @@
-"""An order is canceled while the bank is busy. Its handler catches no cancel, so it is not charged."""
+"""An order is canceled while the bank is busy. The charge has an undo, so it is withdrawn."""
 
 import asyncio
 
@@ -14,9 +14,15 @@ async def book(what: str) -> None:
     await asyncio.sleep(6 if what == "audit" else 0)
 
 
+@shop.task("refund")
+async def refund() -> None:
+    """Nothing was charged, so nothing is booked."""
+
+
 @shop.task("order")
 async def order(ctx: gossamer.TaskContext) -> None:
     try:
+        await ctx.undo("charge", refund)
         await ctx.once("charge", shop.node.call, "book", "charge")
         await ctx.sleep(100, "delivery")
     except gossamer.NoProvider:

@@ -1,5 +1,5 @@
 """A trip fails while its child books a flight in its last `once`.
-The child's `except` must release it."""
+The child completes, and the trip's undo must release the flight after that."""
 
 import asyncio
 import logging
@@ -13,21 +13,23 @@ ledger = []
 
 
 async def airline(what: str) -> None:
+    await asyncio.sleep(3 if what == "book" else 0)
     ledger.append(what)
-    await asyncio.sleep(3)
 
 
 @agent.task("flight")
 async def flight(ctx: TaskContext) -> None:
-    try:
-        await ctx.once("book", airline, "book")
-    except asyncio.CancelledError:
-        await ctx.once("release", airline, "release")
-        raise
+    await ctx.once("book", airline, "book")
+
+
+@agent.task("release")
+async def release(ctx: TaskContext) -> None:
+    await ctx.step("release", airline, "release")
 
 
 @agent.task("trip")
 async def trip(ctx: TaskContext) -> None:
+    await ctx.undo("flight", release)
     await ctx.submit(flight)
     await ctx.sleep(1)
     raise Fatal("no hotel")

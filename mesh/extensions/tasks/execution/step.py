@@ -362,6 +362,9 @@ class Step:
             log.warning(text, self._name, attempt.status.id)
             return
         attempt.end.unsure.discard(self._name)
+        if self._raw is not None and not attempt.status.is_in_saga:
+            text = "the `once` %.200r of the task %s has had its effect after the function ceased to wait for it"
+            log.warning(text, self._name, attempt.status.id)
         if attempt.status.is_finished:
             return
         with suppress(UnfitValue):  # it stays uncertain
