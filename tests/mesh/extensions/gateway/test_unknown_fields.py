@@ -1,6 +1,7 @@
 """Gateways refuse a field that a type lacks, at any depth, and their schemas say so. Members stay tolerant."""
 
 from collections.abc import AsyncIterator
+from contextlib import nullcontext
 from dataclasses import dataclass, make_dataclass
 from typing import Annotated, Any, Literal
 
@@ -26,6 +27,7 @@ from gossamer.mcp import MCPGateway
 from gossamer.mesh.extensions.agents.parameters import Parameters
 from gossamer.mesh.extensions.gateway.base.values import NoParameter
 from gossamer.mesh.extensions.mcp.content import check_fields, input_schema
+from gossamer.mesh.extensions.tasks.journal.values import ValueUnfit, answer_schema, check_answer
 from tests.mesh.extensions.a2a.test_a2a import answers, message
 from tests.mesh.extensions.gateway.agents import ANY
 from tests.mesh.extensions.mcp.test_mcp_tasks import next_call, text
@@ -80,6 +82,8 @@ def test_a_stray_field_at_any_depth_is_refused_by_the_gateway_and_by_its_schema(
     assert is_refused(wanted, value) == (stray_at >= 0)
     shown = Draft202012Validator(input_schema(parameters_for(wanted).schema))
     assert shown.is_valid({"first": value}) == (stray_at < 0)
+    with pytest.raises(ValueUnfit) if stray_at >= 0 else nullcontext():
+        check_answer(answer_schema(wanted), value)
 
 
 class Move(pydantic.BaseModel):
