@@ -49,7 +49,8 @@ def _attributes_of(form: Form) -> dict[str, str | None]:
 
 
 def _is_schema_of(part: dict[str, Any], cls: Any, form: Form) -> bool:
-    title = getattr(cls, "model_config", {}).get("title") or getattr(cls, "__name__", "")
+    config = getattr(cls, "model_config", {}) if form.kind == "model" else {}
+    title = config.get("title") or getattr(cls, "__name__", "")
     has_title = str(part.get("title")).partition("[")[0] == title.partition("[")[0]
     return has_title and "properties" in part and part["properties"].keys() <= _attributes_of(form).keys()
 

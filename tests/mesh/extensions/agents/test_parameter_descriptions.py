@@ -101,3 +101,13 @@ def test_pydantic_fields_show_their_descriptions_and_defaults() -> None:
         """
 
     assert descriptions(Parameters(find).schema) == {"q": "What to find.", "limit": "How many."}
+
+
+def test_a_dataclass_may_have_a_field_with_the_name_of_pydantics_settings() -> None:
+    @dataclass
+    class Training:
+        model_config: Annotated[str | None, "A path."] = None
+
+    def train(training: Training) -> None: ...
+
+    assert descriptions(Parameters(train).schema) == {"model_config": "A path."}
