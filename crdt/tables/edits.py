@@ -8,9 +8,9 @@ Outside a transaction, it writes as many changes as the size of the difference n
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Hashable, Iterator
-from functools import partial
+from functools import cache, partial
 from itertools import groupby
 from operator import itemgetter
 from typing import Any, NamedTuple, TypeAlias
@@ -18,10 +18,12 @@ from typing import Any, NamedTuple, TypeAlias
 from gossamer.crdt.core.errors import ChangeTooLarge, InvalidValue
 from gossamer.crdt.core.path import Name
 from gossamer.crdt.core.value import Value, canonical
+from gossamer.crdt.defaults.marks import Keys
 from gossamer.crdt.sequence.nested import ListStore
 from gossamer.crdt.tables.model import Sources
 from gossamer.crdt.tables.reading import StoredRecord
 from gossamer.crdt.tables.shape import REGISTER, Shape
+from gossamer.crdt.tables.spelling import is_respelled, meaning, respell
 from gossamer.crdt.types.elements import names_in, remove_at
 from gossamer.crdt.types.list import List
 from gossamer.crdt.types.objects import Map
@@ -33,18 +35,27 @@ Matches: TypeAlias = dict[int, int]  # from indices of one list to those of anot
 Trait: TypeAlias = Callable[[Value], Hashable]
 
 
+class RecordCopy(NamedTuple):
+    """The parts of a ``StoredRecord`` by which a client's edit finds its list items again."""
+
+    value: Value
+    item_names: dict[Keys, list[Name]]
+
+
 class EditOrigin(NamedTuple):
     """The state on which a program has based its change of a record.
 
     For ``Table.edit``, ``stored`` is the record as the block read it, and ``sources`` has the program's object for each
     plain dict. For ``Table.save``, ``stored`` is the record as it is now, and ``current`` is the same as the model
-    would write it. ``base`` is then the version that the program began with, which may be older.
+    would write it. ``base`` is then the version that the program began with, which may be older. A client's edit is a
+    save that also has a ``copy`` of that version.
     """
 
     stored: StoredRecord
     sources: Sources | None = None
     base: Value = None
     current: Value = None
+    copy: RecordCopy | None = None
 
 
 class ListAsRead(NamedTuple):
@@ -100,7 +111,9 @@ def _dicts(plain: Value) -> Iterator[Value]:
 
 
 def is_same(one: Value, other: Value) -> bool:
-    """Whether two plain values are equal, where 1, 1.0 and True differ."""
+    """Whether two plain values are stored alike. So 1, 1.0 and True differ, and so do 0.0 and -0.0."""
+    if type(one) is float:
+        return type(other) is float and repr(one) == repr(other)
     if one != other or type(one) is not type(other):
         return False
     return type(one) not in (list, dict) or canonical(one) == canonical(other)
@@ -175,7 +188,10 @@ def _edit_item(item: Map, shape: Shape, old: dict[str, Value], new: dict[str, Va
         if is_converted:
             item.delete(key)
         try:
-            if kind == "register":
+            if key in old and is_respelled(shape.at(key), old[key], value):
+                now = item.get(key, old[key] if key in shape.fields else None)
+                respell(item._doc, shape.at(key), old[key], value, now, partial(item.__setitem__, key, value))
+            elif kind == "register":
                 item[key] = value
             else:
                 is_new = is_converted or shape.at(key).kind_for(old.get(key)) != kind
@@ -196,6 +212,13 @@ def edit_list(handle: List, shape: Shape, old: list[Value], new: list[Value], re
     if read.on_replaced is not None and _has_replaced_item(item, old, new, to_old):
         read.on_replaced(item.identity)
     to_read = _match_read(item, old, read)
+    if read.current is not None and _has_unclear_conflict(item, old, new, to_old, read):
+        if meaning(shape, new) == meaning(shape, read.current) and not _has_counter(item):
+            return  # the same save was made before
+        raise InvalidValue(
+            "an item that this write changes or removes has been changed or removed since `base` was read, and the "
+            "items have no `id` to tell which one it is now: read the record again, or give the items a field `id`"
+        )
     if read.names is None:
         to_now = match_items(item, read.values, handle.value)
     else:
@@ -224,12 +247,54 @@ def edit_list(handle: List, shape: Shape, old: list[Value], new: list[Value], re
     _insert(handle, item, new, added, places)
 
 
+def _has_unclear_conflict(item: Shape, old: list[Value], new: list[Value], to_old: Matches, read: ListAsRead) -> bool:
+    """Whether both a save and another write have changed or removed one item that has no id.
+
+    Values cannot show whether such an item was edited or replaced. A merge could lose an edit, or put it on another
+    item.
+    """
+    assert read.current is not None
+    without_id = {index for index, value in enumerate(old) if item.kind_for(value) == "map" and _id(value) is None}
+    if not without_id:
+        return False
+    left_by_save = {origin for index, origin in to_old.items() if _is_alike(item, old[origin], new[index])}
+    if without_id <= left_by_save:
+        return False
+    to_stored = _match_stored(item, read.current, read.values)
+    left_by_others = {
+        origin
+        for origin, at in match_items(item, old, read.current).items()
+        if at in to_stored and _is_unwritten(item, old[origin], read.current[at], read.values[to_stored[at]])
+    }
+    have_only_removed = len(left_by_save) == len(new) and len(left_by_others) == len(read.current)
+    return bool(without_id - left_by_save - left_by_others) and not have_only_removed
+
+
+def _is_alike(shape: Shape, one: Value, other: Value) -> bool:
+    return bool(one == other) or meaning(shape, one) == meaning(shape, other)
+
+
+def _is_unwritten(shape: Shape, old: Value, current: Value, stored: Value) -> bool:
+    """Whether ``current`` is still ``old``. It skips fields that are not ``stored``, whose defaults may vary."""
+    if not shape.fields or any(shape.kind_for(version) != "map" for version in (old, current, stored)):
+        return _is_alike(shape, old, current)
+    return all(
+        _is_unwritten(field, old.get(key), current.get(key), stored.get(key))
+        for key, field in shape.fields.items()
+        if key in stored or field.kind != "register"
+    )
+
+
+def _has_counter(shape: Shape) -> bool:
+    return shape.kind == "counter" or (shape.kind == "map" and any(map(_has_counter, shape.fields.values())))
+
+
 def _is_added_already(item: Shape, value: Value, old: list[Value], current: list[Value]) -> bool:
     """Whether an earlier save of the same edit has added this item, as when a web form is submitted twice.
 
     An item without an id never counts, since the program may want several equal ones.
     """
-    if _field("id", value) in (None, canonical(None)):
+    if _id(value) is None:
         return False
     is_there = any(is_equal(item, value, other) for other in current)
     was_there = any(is_equal(item, value, other) for other in old)
@@ -246,8 +311,13 @@ def _match_read(item: Shape, old: list[Value], read: ListAsRead) -> Matches:
 
 def match_items(item: Shape, values: list[Value], others: list[Value], sources: Sources | None = None) -> Matches:
     """Pair the items of two versions of a list. With ``sources``, the program has changed the objects of ``others``."""
+    if item.kind != "map":
+        return _matches(values, others, canonical)
+    by_value: list[Trait] = [canonical, _id, partial(meaning, item)]
+    if sources is None or item.is_frozen:
+        by_value.append(_first_field(item, values, others))
     if sources is None:
-        return _matches(values, others, canonical, partial(_field, item.identity))
+        return _matches(values, others, *by_value)
 
     def source(value: Value) -> Hashable:
         if id(value) not in sources:
@@ -256,7 +326,22 @@ def match_items(item: Shape, values: list[Value], others: list[Value], sources: 
         return id(original)
 
     # A changed item is still the same object. So another one is new, whatever its first field is.
-    return _matches(values, others, source, canonical, partial(_field, item.identity if item.is_frozen else "id"))
+    return _matches(values, others, source, *by_value)
+
+
+def _id(value: Value) -> Hashable:
+    return None if type(value) is not dict or value.get("id") is None else canonical(value["id"])
+
+
+def _first_field(item: Shape, *versions: list[Value]) -> Trait:
+    """Return the trait that stands in for an id. A value that several items of a version share identifies none."""
+    key = partial(_field, item.identity)
+
+    @cache
+    def shared() -> set[Hashable]:
+        return {value for items in versions for value, count in Counter(map(key, items)).items() if count > 1}
+
+    return lambda value: None if key(value) in shared() else key(value)
 
 
 def _has_replaced_item(item: Shape, old: list[Value], new: list[Value], to_old: Matches) -> bool:
@@ -290,6 +375,8 @@ def _matches(values: list[Value], others: list[Value], *traits: Trait) -> Matche
     """Pair the values that share the first trait, and then the rest by the next trait."""
     matches: Matches = {}
     for trait in traits:
+        if len(matches) == min(len(values), len(others)):
+            break
         _match_in_place(values, others, trait, matches)
         free: dict[Hashable, deque[int]] = {}
         for index in sorted(set(range(len(others))) - set(matches.values())):

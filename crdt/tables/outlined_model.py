@@ -12,7 +12,7 @@ from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.value import Value
 from gossamer.crdt.tables.model import known_fields, stored_form
 from gossamer.crdt.tables.outline import LIMITS, FieldOutline, Outline, ShapeOutline, TypeOutline
-from gossamer.crdt.tables.shape import Shape
+from gossamer.crdt.tables.shape import SPELLED_TYPES, Shape
 from gossamer.crdt.typed.plain import is_same
 
 # All clients of a process share the cache. Indexes are kept by model object, so an outline that was evicted gets a new
@@ -30,6 +30,7 @@ class OutlinedModel:
     def __init__(self, outline: Outline) -> None:
         self.outline = outline
         self.shape = _shape_of(outline.shapes)
+        _add_classes(self.shape, outline.type)
         self.columns = {field.name: field for field in outline.type.fields if field.type.is_scalar}
         self.time_keys = tuple(field.key for field in outline.type.fields if field.type.kind in ("datetime", "time"))
         self._type = outline.type
@@ -101,6 +102,17 @@ def _shape_of(outlines: tuple[ShapeOutline, ...]) -> Shape:
         shape.entries = None if outline.entries is None else shapes[outline.entries]
         shape.identity = outline.identity
     return shapes[0]
+
+
+def _add_classes(shape: Shape, outline: TypeOutline) -> None:
+    """Set ``Shape.cls``, which the outlines of shapes lack."""
+    if outline.cls in SPELLED_TYPES:
+        shape.cls = outline.cls
+    if shape.entries is not None and outline.parts:
+        _add_classes(shape.entries, outline.parts[-1])
+    for field in outline.fields:
+        if field.key in shape.fields:
+            _add_classes(shape.fields[field.key], field.type)
 
 
 def _as_written(outline: TypeOutline, plain: Value) -> Value:

@@ -26,6 +26,7 @@ from gossamer.crdt.types.handle import Handle
 from gossamer.crdt.types.placeholders import EMPTY
 from gossamer.crdt.types.text import Text
 
+SPELLED_TYPES = (Decimal, float, datetime, time)  # see ``Shape.cls``
 ITEM_BYTES_MIN = 3  # of an item of a list, with its header
 WRITTEN_BYTES_MIN = 13  # of the operation that writes a register in a record, with its path
 
@@ -114,7 +115,7 @@ class ShapeBuilder:
         if (form, inside) in self._known:
             return self._known[form, inside]
         self._known[form, inside] = shape  # before its fields, which may refer to it
-        if form.cls in (Decimal, float, datetime, time):
+        if form.cls in SPELLED_TYPES:
             shape.cls = form.cls
         if inside is not _Inside.VALUE:
             shape.kind = _kind_of(form)

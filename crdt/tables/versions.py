@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Any
-
-import msgspec
 
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.value import Value, check_key
@@ -24,7 +21,7 @@ def saved_versions(model: Model, id: str, base: Any, record: Any) -> tuple[Value
     except InvalidValue as wrong:
         wrong.below(id)
         raise
-    return old, _with_base_spelling(model.shape, old, model.checked_as(id, record, former=lambda: old))
+    return old, model.checked_as(id, record, former=lambda: old)
 
 
 def reverted_versions(model: Model, change: RecordChange[Any]) -> tuple[Value, Value]:
@@ -34,25 +31,6 @@ def reverted_versions(model: Model, change: RecordChange[Any]) -> tuple[Value, V
     before = None if change.old is None else model.checked_stored(change.old)
     after = None if change.new is None else model.checked_stored(change.new)
     return getattr(change, "_deleted", before), after
-
-
-def _with_base_spelling(shape: Shape, base: Value, new: Value) -> Value:
-    """``new``, with the value of ``base`` wherever the two are equal in Python.
-
-    A price that comes back from a browser as 3.4 instead of 3.40 was not edited, and must not overwrite a newer one.
-    """
-    kinds = {shape.kind_for(base), shape.kind_for(new)}
-    if kinds == {"map"}:
-        return {key: _with_base_spelling(shape.at(key), base.get(key), entry) for key, entry in new.items()}
-    if kinds == {"list"} and shape.entries is not None:
-        items = list(new)
-        for index, origin in match_items(shape.entries, new, base).items():
-            items[index] = _with_base_spelling(shape.entries, base[origin], new[index])
-        return items
-    with suppress(msgspec.ValidationError, ArithmeticError):
-        if shape.cls is not None and msgspec.convert(base, shape.cls) == msgspec.convert(new, shape.cls):
-            return base
-    return new
 
 
 def undone(shape: Shape, before: Value, after: Value, now: Value) -> Value:

@@ -25,6 +25,7 @@ from gossamer.crdt.tables.edits import EditOrigin, ListAsRead, edit_list, edit_o
 from gossamer.crdt.tables.purging import purge_fields
 from gossamer.crdt.tables.reading import ABSENT, CHANGED, PARTS, StoredRecord
 from gossamer.crdt.tables.shape import REGISTER, Shape
+from gossamer.crdt.tables.spelling import is_respelled, respell
 from gossamer.crdt.tables.unfit import report_replaced_item
 from gossamer.crdt.types.counter import Counter
 from gossamer.crdt.types.elements import remove_at
@@ -88,7 +89,7 @@ class RecordWriter:
         """
         self._together = stored.doc.together if is_atomic else nullcontext
         self._origin = origin or EditOrigin(stored)
-        self._read = self._origin.stored
+        self._read = self._origin.copy or self._origin.stored
         self._removed_since = _removed_since(shape, self._origin, stored)
         self._doc = stored.doc
         self._stored = stored
@@ -117,7 +118,7 @@ class RecordWriter:
     def edit(self, old: dict[str, Value], new: dict[str, Value]) -> None:
         """Write what differs between ``old`` and ``new``. The record may have changed since ``old`` was read."""
         differing = [field for field, value in new.items() if not is_same(old.get(field, ABSENT), value)]
-        if old.keys() == new.keys() and (not differing or self._set_register(differing, new)):
+        if old.keys() == new.keys() and (not differing or self._set_register(differing, old, new)):
             return
         changed = [
             field for field in differing if not is_equal(self._shape.at(field), old.get(field, ABSENT), new[field])
@@ -132,7 +133,7 @@ class RecordWriter:
                 if self._shape.at(field).kind_for(new[field]) != "register":
                     assign(self._doc, (TABLE_MARKS + key, CHANGED, id, field), None)
 
-    def _set_register(self, changed: list[str], new: dict[str, Value]) -> bool:
+    def _set_register(self, changed: list[str], old: dict[str, Value], new: dict[str, Value]) -> bool:
         """Write an edit of one register, which needs no transaction. For any other edit, only return False."""
         if len(changed) > 1:
             return False
@@ -140,6 +141,8 @@ class RecordWriter:
         store = self._stored.store
         is_register = type(store) is MapStore and type(store.children.get(field)) is RegisterStore
         if not is_register or self._shape.at(field).kind != "register" or (field,) in self._stored.parts:
+            return False
+        if is_respelled(self._shape.at(field), old[field], new[field]):
             return False
         try:
             assign(self._doc, (*self._stored.path, field), new[field])
@@ -167,11 +170,17 @@ class RecordWriter:
             if key not in new:
                 self._remove_entry((*path, key))
         for key, value in new.items():
-            if key in old and is_equal(shape.at(key), old[key], value):
+            field = shape.at(key)
+            if key in old and is_equal(field, old[key], value):
                 continue
+            write = partial(self._edit_field, (*path, key), field, old.get(key, ABSENT), value, now.get(key, ABSENT))
             try:
                 handle._at(key)  # checks the key and the depth
-                self._edit_field((*path, key), shape.at(key), old.get(key, ABSENT), value, now.get(key, ABSENT))
+                if key in old and is_respelled(field, old[key], value):
+                    unstored = old[key] if key in shape.fields else ABSENT  # a default, or an entry that was removed
+                    respell(self._doc, field, old[key], value, now.get(key, unstored), write)
+                else:
+                    write()
             except InvalidValue as wrong:
                 wrong.below(key)
                 raise
@@ -212,11 +221,11 @@ class RecordWriter:
     def _list_as_read(self, path: Keys, default: list[Value]) -> ListAsRead:
         values = _value_at(self._read.value, path)
         sources = self._origin.sources
-        # Only an ``edit`` has sources. All other writes match items by their first field.
+        # Only an ``edit`` has sources. All other writes have only the values of the items.
         on_replaced = None if sources is None else partial(self._warn_of_replaced_item, path)
         if type(values) is not list:
             return ListAsRead(default, sources=sources, on_replaced=on_replaced)
-        current = _value_at(self._origin.current, path)
+        current = _value_at(self._origin.current, path) if self._origin.copy is None else None
         names = self._read.item_names.get(path)
         return ListAsRead(values, names, sources, current if type(current) is list else None, on_replaced)
 

@@ -3,11 +3,11 @@
 from collections import Counter as Bag
 from copy import copy, deepcopy
 from dataclasses import astuple, dataclass, field, make_dataclass, replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
 from itertools import count
 from random import Random
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 import pytest
 from hypothesis import example, given
@@ -18,6 +18,7 @@ from tests.crdt.models import FIELDS, LIBRARIES, Item, model_with, send, sync
 from tests.crdt.test_table_merges import Replica, replicas_of, some
 
 PLAIN = ("title", "price", "due", "owner", "colour", "place")
+NOON = datetime(2026, 1, 1, 12, tzinfo=UTC)
 randoms = st.randoms(use_true_random=True)
 
 
@@ -33,6 +34,10 @@ def others_write(rng, replicas, id, numbers, by_snapshot):
         writer.write(rng, id, [rng.choice(writer.names)], next(numbers))
         if rng.random() < 0.7:
             send(writer.doc, rng.choice(replicas).doc, by_snapshot)
+
+
+def have_changed_one_item(base, ours, theirs):
+    return any(ours.count(item) < base.count(item) > theirs.count(item) for item in base)
 
 
 def assert_merged(name, base, new, before, after):
@@ -74,7 +79,12 @@ def test_save_writes_the_difference_and_nothing_else(rng, by_snapshot):
         newest = editor.doc.table("t", replicas[-1].model)
         before = replicas[-1].fields(newest[id])
 
-        change = editor.table.save(id, editor.model(**new), base=editor.model(**base))
+        try:
+            change = editor.table.save(id, editor.model(**new), base=editor.model(**base))
+        except InvalidValue:
+            assert have_changed_one_item(base["items"], new["items"], before["items"])
+            assert replicas[-1].fields(newest[id]) == before
+            continue
 
         after = replicas[-1].fields(newest[id])
         for name in after:
@@ -99,7 +109,12 @@ def test_revert_undoes_one_change_and_keeps_newer_values(rng, by_snapshot):
         others_write(rng, replicas, "default", numbers, by_snapshot)
         before = editor.fields(editor.table["default"])
 
-        editor.table.revert(change)
+        try:
+            editor.table.revert(change)
+        except InvalidValue:
+            assert have_changed_one_item(change.new.items, change.old.items, before["items"])
+            assert editor.fields(editor.table["default"]) == before
+            continue
 
         after = editor.fields(editor.table["default"])
         for name, old in editor.fields(change.old).items():
@@ -333,6 +348,91 @@ def test_a_form_and_its_revert_find_items_by_id_after_others_have_moved_and_chan
 
 
 @dataclass
+class Todo:
+    is_done: bool
+    text: str
+    owner: str = ""
+    id: int | None = None
+
+
+Todos = make_dataclass("Todos", [("items", list[Todo])])
+Chore = make_dataclass("Chore", [("is_done", bool), ("text", str), ("owner", str, "")])
+Chores = make_dataclass("Chores", [("items", list[Chore])])
+
+
+@some
+@given(randoms, st.sampled_from([(Todos, Todo), (Chores, Chore)]))
+def test_a_save_of_items_without_an_id_keeps_each_visible_edit_on_its_item_or_is_refused(rng, models):
+    """The oracle knows each item by a number, which the table does not store."""
+    model, item = models
+    texts = map(str, count())
+
+    def edited(items, field):
+        items = deepcopy(items)
+        number = rng.choice([*items])
+        action = rng.choice(["edit", "toggle", "remove", "replace", "add"])
+        if action == "edit":
+            setattr(items[number], field, next(texts))
+        if action == "toggle":
+            items[number].is_done ^= True
+        if action in ("remove", "replace"):
+            del items[number]
+        if action in ("add", "replace"):
+            items[next(texts)] = item(False, next(texts))
+        return items
+
+    for _ in range(20):
+        base = {number: item(rng.random() < 0.3, next(texts)) for number in range(rng.randint(1, 3))}
+        ours, theirs = edited(base, "text"), edited(base, "owner")
+        table = Document("desk").table("t", model)
+        table["x"] = model([*theirs.values()])
+        both = [n for n in base if base[n] not in (ours.get(n), theirs.get(n))]
+        expected = {n: ours.get(n) if ours.get(n) != base.get(n) else theirs.get(n) for n in ours | theirs}
+        try:
+            table.save("x", model([*ours.values()]), base=model([*base.values()]))
+        except InvalidValue as refusal:
+            assert both and "`id`" in str(refusal)
+            expected = theirs
+        else:
+            assert all(ours.get(n) == theirs.get(n) for n in both)
+        assert sorted(map(astuple, table["x"].items)) == sorted(astuple(it) for it in expected.values() if it)
+
+
+@pytest.mark.parametrize(("model", "item"), [(Todos, Todo), (Chores, Chore)])
+def test_a_first_field_that_items_share_moves_no_offline_edit_to_another_item(model, item):
+    ann, bob, merge = apart(model, model([item(False, "shop"), item(False, "cook")]))
+    ann.save("x", model([item(False, "shop"), item(False, "sweep")]), base=ann["x"])
+    with bob.edit("x") as chores:
+        chores.items[1].owner = "the cook"
+    merge()
+    assert ann["x"].items == [item(False, "shop"), item(False, "sweep")]
+
+
+def test_a_form_that_is_sent_twice_renames_an_item_without_an_id_once():
+    orders = Document("desk").table("t", Order)
+    base = orders["x"] = Order([Item("tae", 1, "cup")])
+    for _ in range(2):
+        orders.save("x", Order([Item("tea", 1, "cup")]), base=base)
+    assert orders["x"].lines == [Item("tea", 1, "cup")]
+
+
+def test_a_default_that_differs_at_each_read_is_no_conflict():
+    def order_with(*fields):
+        line = make_dataclass("Line", [("dish", str), ("count", int), *fields])
+        return make_dataclass("Order", [("lines", list[line])]), line
+
+    doc = Document("desk")
+    order, line = order_with()
+    doc.table("t", order)["x"] = order([line("tea", 1)])
+    order, _ = order_with(("token", int, field(default_factory=count().__next__)))
+    orders = doc.table("t", order)
+    base = orders["x"]
+    form = deepcopy(base)
+    form.lines[0].count = 2
+    assert [line.count for line in orders.save("x", form, base=base).new.lines] == [2]
+
+
+@dataclass
 class Stay:
     first: int
     last: int
@@ -415,7 +515,47 @@ def test_a_removed_entry_of_a_default_stays_removed_beside_a_first_edit(rng, by_
     assert prices_of(office["x"]) == prices_of(till["x"]) == expected
 
 
-def test_a_value_that_is_only_spelt_differently_is_no_edit():
+@pytest.mark.parametrize("way", ["save", "edit", "assign"])
+@pytest.mark.parametrize("holder", ["record", "dict", "item"])
+@pytest.mark.parametrize(
+    ("cls", "old", "new", "other"),
+    [
+        (Decimal, Decimal("3.40"), Decimal("3.4"), Decimal(5)),
+        (float, 0.0, -0.0, 5.0),
+        (datetime, NOON, NOON.astimezone(timezone(timedelta(hours=2))), NOON.replace(hour=5)),
+        (Any, 1, 1.0, None),
+        (Any, 1, True, None),
+        (Any, 0.0, -0.0, None),
+    ],
+)
+def test_an_equal_value_is_stored_as_it_is_spelt_and_loses_to_a_concurrent_edit(way, holder, cls, old, new, other):
+    cell = make_dataclass("Cell", [("value", cls), ("id", int, 1)])
+    model, wrap, unwrap = {
+        "record": (cell, lambda cell: cell, lambda record: record),
+        "dict": (dict[str, cell], lambda cell: model({"k": cell}), lambda record: record.held["k"]),
+        "item": (list[cell], lambda cell: model([cell]), lambda record: record.held[0]),
+    }[holder]
+    if holder != "record":
+        model = make_dataclass("Holder", [("held", model)])
+    docs = Document("ann", lambda: 1_800_000_009_000), Document("bob", lambda: 1_800_000_000_000)
+    ann, bob = (doc.table("t", model) for doc in docs)
+    bob["x"] = wrap(cell(old))
+    sync(*docs)
+    with bob.edit("x") as record:
+        unwrap(record).value = other
+    if way == "save":
+        ann.save("x", wrap(cell(new)), base=ann["x"])
+    elif way == "assign":
+        ann["x"] = wrap(cell(new))
+    else:
+        with ann.edit("x") as record:
+            unwrap(record).value = new
+    assert repr(unwrap(ann["x"]).value) == repr(new)
+    sync(*docs)
+    assert repr(unwrap(bob["x"]).value) == repr(new if cls is Any else other)
+
+
+def test_a_value_that_is_only_spelt_differently_replaces_no_newer_one():
     @dataclass
     class Price:
         id: int

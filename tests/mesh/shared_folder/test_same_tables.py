@@ -22,7 +22,6 @@ DIFFERENCES = {
     "`==`": None,
     "transactions": None,
     "what an `edit` excludes": None,
-    "a write that arrives during an `edit`": r"keep_their_identity\[(1|6|9|12|15|16)\]",
     "a key that holds another type": "wrong_uses_are_refused",
     "an integer beyond 64 bits, a lone surrogate": r"names_its_field.*(1180591|ud800)",
     "records that do not fit the model": "logged_once_for_each_cause|decodes_only_its_result",
