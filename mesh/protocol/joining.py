@@ -181,6 +181,13 @@ class Joining:
             case _:
                 assert_never(what)
 
+    def is_mesh_silent(self) -> bool:
+        """Whether no member has answered within ``DISCOVERY_S``. The search may still continue."""
+        node = self._node
+        if node is None or node.is_linked() or node.reaches_member():
+            return False
+        return node.clock() >= node.began_at + DISCOVERY_S
+
     def known_members_left_s(self) -> float:
         """Return how long the node still awaits its "known members", for a caller that sets a timer."""
         node = self._node

@@ -176,3 +176,23 @@ def test_a_directory_that_has_been_ready_waits_only_for_a_hub_that_answers(open_
         tax, waited_s = run(program)
     assert tax == 7
     assert waited_s < 1.3
+
+
+@pytest.mark.parametrize("name", ["main"])
+def test_with_asyncio_such_a_directory_is_ready_and_stops_without_its_hub(name, site, caplog):
+    world, server, _ = site
+    laptop = world.host("shop")
+    addresses = server.node.addresses
+
+    async def program():
+        began = time.monotonic()
+        async with open_node(bootstrap=addresses, discovery=False) as node:
+            await node.space(name).ready()
+            tax = node.table("settings", Settings).get("main")
+        return tax, time.monotonic() - began
+
+    assert world.run_in(laptop, program(), within=120)[0] == Settings(19)
+    with world.partition([server], ["shop"]):
+        tax, waited_s = world.run_in(laptop, program(), within=120)
+    assert tax == Settings(19)
+    assert waited_s < 1.3

@@ -24,7 +24,7 @@ from gossamer.mesh.protocol.effects import Event, Gap, Held, Implied, Slot
 from gossamer.mesh.protocol.generations import read_stream
 from gossamer.mesh.protocol.reasons import DropReason
 from gossamer.mesh.state.base.services import Services
-from gossamer.mesh.state.base.unfinished_fetches import was_ready
+from gossamer.mesh.state.base.unfinished_fetches import was_any_ready, was_ready
 from gossamer.mesh.state.holders.audience import Audience
 from gossamer.mesh.state.holders.directory import SPACE as DIRECTORY
 from gossamer.mesh.state.holders.directory import Directory, may_be_partial
@@ -89,6 +89,7 @@ class Holders:
             self.audience = Audience(members=Insiders(rights.trust).of_space, may_keep=rights.vouches)
         self.offline_sources = OfflineSources(services, quorum)
         self.holdings: dict[str, Holding] = {}  # by stream
+        self._was_ready_at_start = was_any_ready(services.storage)
         self._stepped = asyncio.Event()  # wakes the calls of ``until``
         # Invitations that arrived before the directory's entry.
         self._early: BoundedDict[tuple[str, NodeId], Compare] = BoundedDict(EARLY_MAX)
@@ -359,7 +360,7 @@ class Holders:
                 return False
             if (holding := self.holdings.get(replica.name)) is not None:
                 return holding.is_ready
-            return not network.joining.awaits("directory") and not network.lacks(replica.name)
+            return not self.awaits_directory() and not network.lacks(replica.name)
 
         # A member that has not answered may lack the same records, so its silence is not an error.
         if await self.until(lambda: is_fetched() and not repairs.awaits_answer(replica), deadline_ns) or is_fetched():
@@ -372,6 +373,15 @@ class Holders:
             return
         missing = announcers if holding is None else holding.awaited() or announcers
         raise self.explained(SpaceNotReady(replica.title, missing, network.table.name_of), replica.name)
+
+    def awaits_directory(self) -> bool:
+        """Whether ``ready`` still waits for the mesh. A disk that has been ready does not wait for a silent one."""
+        services = self._services
+        joining = services.network.joining
+        if not joining.awaits("directory"):
+            return False
+        may_work_offline = services.has_disk and joining.may_be_alone and joining.is_mesh_silent()
+        return not (may_work_offline and self._was_ready_at_start)
 
     def explained(self, error: SpaceNotReady, stream: str) -> SpaceNotReady:
         """Return ``error``, which now names the progress of a running fetch, offline writers, or an unreached mesh."""
