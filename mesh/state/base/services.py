@@ -9,6 +9,7 @@ from gossamer.crdt.core.blocks import BlockCache
 from gossamer.mesh.base.dangers import Dangers
 from gossamer.mesh.base.messages import LinkMessage
 from gossamer.mesh.base.state_config import StateConfig
+from gossamer.mesh.base.waits import Progress
 from gossamer.mesh.protocol.effects import Event
 from gossamer.mesh.protocol.facts import Dropped, Fact
 from gossamer.mesh.protocol.joining import Joining
@@ -48,6 +49,7 @@ class Network:
     is_unfinished: Callable[[str], bool]  # only a part of that stream has arrived, perhaps in an earlier run
     on_part: Callable[[str], None]  # a part of that stream is about to be stored, and no log shows it
     joining: Joining
+    progress: Progress  # wakes the waits for ``joining``
 
 
 @dataclass(slots=True, kw_only=True)
