@@ -28,8 +28,11 @@ NO_ANSWER_REMEDY = (
     "try again, or stop its process with Ctrl-C or SIGTERM"
 )
 
+STUCK_START_REMEDY = "its process may be suspended or stuck; stop it, so that another one takes over"
+
 TAKEOVER_S = 2.0  # an idle process notices the end of its host much sooner
 TAKEOVER_POLL_S = 0.02
+START_WAIT_S = 600.0  # guess: enough for a host to open, or to migrate, several million records
 FINITE_STREAMS = ("sql", "table-export", "export")
 SPOOL_MEMORY_BYTES = 16 << 20  # a longer stream waits in a temporary file
 
@@ -152,12 +155,15 @@ class HostClient(Client):
     def _until_hosted(self, connect: Callable[[], T], absence: type[ControlError], gap_s: float) -> T:
         """Retry while a host starts or stops, and for ``gap_s`` although no process is the host."""
         began = time.monotonic()
+        start_deadline = began + START_WAIT_S
         while True:
             try:
                 return connect()
             except absence:
                 if data_directories.is_starting(self._data):
-                    began = time.monotonic()  # a large directory may take longer than any limit
+                    began = time.monotonic()  # the other limits count from the end of the start
+                    if began >= start_deadline:
+                        raise NoNode(stuck_start(), STUCK_START_REMEDY) from None
                     time.sleep(TAKEOVER_POLL_S)
                     continue
                 waited_s = time.monotonic() - began
@@ -168,6 +174,10 @@ class HostClient(Client):
                 if waited_s >= gap_s and not data_directories.has_host(self._data):
                     return connect()  # one may have started since the last try
             time.sleep(TAKEOVER_POLL_S)
+
+
+def stuck_start() -> str:
+    return f"the node of this data directory is still starting after {START_WAIT_S:g} s"
 
 
 def client_for(data: Path) -> Client:

@@ -20,6 +20,7 @@ from gossamer.mesh.control.client.connection import Attempt, Connection, Request
 from gossamer.mesh.control.client.errors import MeshUnreachable
 from gossamer.mesh.control.client.failover import Memory
 from gossamer.mesh.control.client.local_node import Admission
+from gossamer.mesh.control.connection import START_WAIT_S, STUCK_START_REMEDY, stuck_start
 from gossamer.mesh.control.link_session import LinkSession
 from gossamer.mesh.control.mesh_requests import Attach
 from gossamer.mesh.control.session import Channel, Lost
@@ -77,7 +78,8 @@ class FolderConnection(Connection):
         self._free_slots.append(id)  # not after an error, since the write may then still be running
 
     async def session(self, patience_s: float = 0.0) -> LinkSession:
-        """The timeout does not apply to a start in any process, which takes long for a large directory."""
+        """A start in any process takes long for a large directory, so it gets ``START_WAIT_S`` and not the timeout."""
+        deadline = self._loop.time() + START_WAIT_S
         while True:
             is_takeover = self._is_takeover
             starts_seen = self._starts_seen
@@ -85,7 +87,7 @@ class FolderConnection(Connection):
                 return await super().session(patience_s)
             except MeshUnreachable:
                 if self._is_starting:
-                    await self._changed.wait()
+                    await wait_for_event(self._changed, deadline - self._loop.time())
                     if self._session is not None and self._session.is_open:
                         return self._session
                 if self._error is not None and not is_takeover:
@@ -93,6 +95,8 @@ class FolderConnection(Connection):
                 # A start that has ended just before the timeout counts too: there was no time to connect.
                 if self._starts_seen == starts_seen and not self._folder.is_starting():
                     raise
+                if self._loop.time() >= deadline:
+                    raise MeshUnreachable(f"{stuck_start()} ({STUCK_START_REMEDY})") from None
 
     @asynccontextmanager
     async def open(self, request: Request, patience_s: float = 0.0) -> AsyncIterator[Channel]:

@@ -1,4 +1,4 @@
-"""A client waits for a host that is starting, however long that takes, and for no other."""
+"""A client waits for a host that is starting, also beyond its timeout, and for no other."""
 
 import subprocess
 import sys
@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from gossamer import Client, MeshUnreachable, Node
-from gossamer.mesh.control import data_directories
+from gossamer.mesh.control import connection, data_directories
 
 HOST = """
 import sys
@@ -65,3 +65,16 @@ def test_a_start_that_is_bound_to_fail_keeps_no_client_waiting(tmp_path):
         assert not data_directories.is_starting(tmp_path)
         with pytest.raises(MeshUnreachable), Client(data=tmp_path, node=True, timeout=0.1):
             pass
+
+
+def test_the_wait_for_a_start_that_hangs_ends(tmp_path, monkeypatch):
+    from gossamer.mesh.control.client import folder_connection, folder_locks
+    from gossamer.mesh.control.errors import NoNode
+
+    for module in (connection, folder_connection):
+        monkeypatch.setattr(module, "START_WAIT_S", 0.2)
+    with folder_locks.hosting(tmp_path), folder_locks.starting(tmp_path):
+        with pytest.raises(MeshUnreachable, match="still starting"), Client(data=tmp_path, node=True, timeout=0.1):
+            pass
+        with pytest.raises(NoNode, match="still starting"):
+            connection.client_for(tmp_path)
