@@ -183,3 +183,45 @@ def test_existing_directories_meet_each_other_and_not_the_app(app, tmp_path):
             former.space().ready()
     run_pytest(constants + COPIES, tmp_path)
     assert node.counter("n").value == 1
+
+
+UNNAMED = """
+import subprocess, sys
+import pytest
+from gossamer import Client, MeshUnreachable
+
+def command(*arguments):
+    return [sys.executable, "-m", "gossamer", *arguments]
+
+def test_the_app_is_not_found():
+    with pytest.raises(MeshUnreachable, match="this pytest run"), Client(timeout=0.1):
+        pass
+    assert subprocess.run(command("set", "n", "1")).returncode == 3
+
+def test_its_directory_reaches_the_app():
+    with Client(data=APP, timeout=60) as client:
+        assert [member.name for member in client.members()] == ["app"]
+
+def test_a_node_of_the_run_is_found():
+    with subprocess.Popen(command(*UP, "--name", "own", "--data", "own"), stdout=subprocess.PIPE) as node:
+        try:
+            node.stdout.readline()
+            with Client(timeout=60) as client:
+                assert [member.name for member in client.members()] == ["own"]
+        finally:
+            node.kill()
+"""
+
+
+@pytest.mark.slow
+def test_a_client_or_command_that_names_no_node_finds_only_those_of_its_run(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    up = ["up", "--listen", "127.0.0.1:0"]
+    command = [sys.executable, "-m", "gossamer", *up, "--name", "app", "--data", tmp_path / "app"]
+    with subprocess.Popen(command, env=environment(), stdout=subprocess.PIPE) as app:
+        try:
+            app.stdout.readline()
+            assert "3 passed" in run_pytest(f"APP = {str(tmp_path / 'app')!r}\nUP = {up!r}\n{UNNAMED}", tmp_path)
+        finally:
+            app.terminate()
+    assert not (tmp_path / "app/control.sock").exists()

@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Self, TypeVar, cast
 
+from gossamer.mesh.base.own_mesh import pytest_run
 from gossamer.mesh.control import data_directories
 from gossamer.mesh.control.errors import ConnectionLost, ControlError, NoNode, OutdatedNode, Refused, Unanswered
 from gossamer.mesh.control.session import Channel, Kind, Session, pack, unpack
@@ -245,10 +246,13 @@ def is_running(data: Path) -> bool:
     return True
 
 
-def running(mesh: str | None = None, *, among: list[Path] | None = None) -> list[dict[str, Any]]:
+def running(
+    mesh: str | None = None, *, among: list[Path] | None = None, test_run: str | None = None
+) -> list[dict[str, Any]]:
     """Return the status of each of this user's running nodes; with ``mesh``, only those of that mesh.
 
-    ``among`` are the data directories to try, instead of the usual ones.
+    ``among`` are the data directories to try, instead of the usual ones. With ``test_run``, only the nodes that this
+    pytest run has started count.
     Raises ``Unanswered`` or ``OutdatedNode`` if the only nodes that were found give no status.
     """
     found = []
@@ -256,7 +260,7 @@ def running(mesh: str | None = None, *, among: list[Path] | None = None) -> list
     for data in data_directories.data_directories() if among is None else among:
         try:
             with Client(data) as client:
-                status = client.ask("status", wait=5.0)
+                status = client.ask("status", wait=5.0, with_test_run=test_run is not None)
         except (NoNode, ConnectionLost):
             continue  # left over from a crash, or just ending
         except OutdatedNode as outdated:
@@ -265,7 +269,7 @@ def running(mesh: str | None = None, *, among: list[Path] | None = None) -> list
         except ControlError:
             failure = Unanswered(f"the node in {data} does not answer", NO_ANSWER_REMEDY)
             continue
-        if mesh is None or status["mesh"] == mesh:
+        if mesh in (None, status["mesh"]) and status.get("test_run") == test_run:
             found.append(status)
     if failure is not None and not found:
         raise failure
@@ -291,7 +295,8 @@ def connect(
 
 def connect_relocated(node: Path | None, mesh: str | None, absent: NoNode) -> Client:
     """Connect to a node that runs with an ``XDG_STATE_HOME`` which this process lacks. Raises ``absent`` for none."""
-    found = running(mesh, among=data_directories.relocated_directories())
+    test_run = pytest_run(None) if node is None else None
+    found = running(mesh, among=data_directories.relocated_directories(), test_run=test_run)
     named = [status for status in found if node is None or status["name"] == str(node)]
     if not named:
         raise absent
@@ -307,7 +312,9 @@ def _choose(node: Path | None, mesh: str | None, *, is_any: bool) -> Client:
             if not named:
                 raise
             return _only(named)
-    found = running(mesh)
+    # A test that names no node must not get that of the user's running app.
+    test_run = pytest_run(None)
+    found = running(mesh, test_run=test_run)
     if not found:
         try:
             data_directories.state_folder()
@@ -315,6 +322,9 @@ def _choose(node: Path | None, mesh: str | None, *, is_any: bool) -> Client:
             raise NoNode(homeless.text, homeless.remedy) from None
         of = "" if mesh is None else f" of the mesh {mesh!r}"
         how = "" if mesh is None else f" --mesh {mesh}"
+        if test_run is not None and running(mesh):
+            text = f"no node{of} runs here that this pytest run has started, and a test does not choose another one"
+            raise NoNode(text, "start one in the test, or name one with --data DIRECTORY")
         raise NoNode(f"no node{of} runs here", f"start one: gossamer up{how}")
     if len(found) > 1:
         found = _without_paired_members(found)
