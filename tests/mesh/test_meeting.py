@@ -2,15 +2,18 @@
 
 import json
 import os
+import shutil
 import socket
 import subprocess
 import sys
 import time
 from contextlib import ExitStack
+from types import SimpleNamespace
 
 import pytest
 
 from gossamer import MembersMissing, Node
+from gossamer.transport.system import socket_users
 from gossamer.transport.system.socket_users import other_user
 from gossamer.transport.system.user_ids import UNKNOWN_USER
 
@@ -124,7 +127,9 @@ try:
 except MeshError as error:
     print("only its own user" if "only its own user" in str(error) else error)
 """
-        assert start_as_nobody(program).communicate()[0].strip() == outcome
+        with start_as_nobody(program) as client, ExitStack() as running:
+            running.callback(client.kill)
+            assert client.communicate(timeout=120)[0].strip() == outcome
 
 
 @needs_root
@@ -151,7 +156,9 @@ with Node(open=True, listen="127.0.0.1:0", discovery=False, bootstrap=input().sp
             print("explain", file=other.stdin, flush=True)
             return other.stdout.readline() + str(node.explain())
 
+        deadline = time.monotonic() + 120
         while "other-user" not in explanations() and len(node.members()) == 1:
+            assert time.monotonic() < deadline, "the nodes have neither met nor refused each other"
             time.sleep(0.05)
         assert len(node.members()) == 1
 
@@ -169,4 +176,26 @@ def test_the_owner_of_a_connection_is_known_until_it_closes(listens, dials):
         assert other_user(*ends) is None
         assert other_user(dialed.getsockname(), dialed.getpeername()) is None
         dialed.close()
+        assert other_user(*ends) == UNKNOWN_USER
+
+
+@pytest.mark.skipif(not shutil.which("lsof"), reason="needs lsof")
+@pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
+def test_on_macos_a_connection_is_admitted_only_if_this_user_has_its_other_end(host, monkeypatch):
+    monkeypatch.setattr(socket_users, "sys", SimpleNamespace(platform="darwin"))
+    monkeypatch.setattr(socket_users, "LSOF", shutil.which("lsof"))
+    try:
+        server = socket.create_server((host, 0), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
+    except OSError:
+        pytest.skip("this machine has no IPv6")
+    with server, socket.create_connection(server.getsockname()[:2]) as dialed, server.accept()[0] as accepted:
+        ends = accepted.getsockname(), accepted.getpeername()
+        assert other_user(*ends) is None
+        with monkeypatch.context() as patch:
+            patch.setattr(socket_users, "os", SimpleNamespace(geteuid=lambda: NOBODY))
+            assert other_user(*ends) == UNKNOWN_USER
+        with monkeypatch.context() as patch:
+            patch.setattr(socket_users, "LSOF", "/missing/lsof")
+            assert other_user(*ends) == UNKNOWN_USER
+        dialed.close()  # this user still has the accepted end, which must not count
         assert other_user(*ends) == UNKNOWN_USER

@@ -1,12 +1,14 @@
 """Finds the user at the other end of a TCP connection within this machine, as identd does (RFC 1413).
 
-This needs nothing of the peer, and no file that the processes of a user share. Only Linux publishes the owners.
+This needs nothing of the peer, and no file that the processes of a user share. Linux publishes the owners. macOS shows
+a user only that user's own sockets, which is enough to tell whether the peer is one of them.
 """
 
 from __future__ import annotations
 
 import ipaddress
 import os
+import subprocess
 import sys
 from pathlib import Path
 from typing import Any
@@ -14,6 +16,9 @@ from typing import Any
 from gossamer.transport.system.user_ids import UNKNOWN_USER
 
 READS_MAX = 3  # the kernel's table may skip a row while other sockets open and close
+
+LSOF = "/usr/sbin/lsof"  # a part of macOS, whose own interfaces for this have private structures
+LSOF_WAIT_S = 5.0
 
 _TABLES = (Path("/proc/net/tcp"), Path("/proc/net/tcp6"))
 _ESTABLISHED = "01"  # in other states, a socket that its process has closed is listed as root's
@@ -23,10 +28,10 @@ _MAPPED = bytes(10) + b"\xff\xff"  # the prefix of an IPv4 address in an IPv6 so
 def other_user(own: tuple[Any, ...] | None, peer: tuple[Any, ...] | None) -> int | None:
     """Return the owner of the socket at ``peer`` that is connected to ``own``, unless that is this process's user.
 
-    Returns ``UNKNOWN_USER`` if the system lists its sockets, but not that one. Returns None for a peer on another
-    machine, and if the system has no such list.
+    Returns ``UNKNOWN_USER`` if the system lists its sockets, but not that one, and on macOS for each other user.
+    Returns None for a peer on another machine, and if the system has no such list.
     """
-    if sys.platform != "linux":
+    if sys.platform not in ("linux", "darwin"):
         return None
     if own is None or peer is None:
         return UNKNOWN_USER
@@ -34,6 +39,8 @@ def other_user(own: tuple[Any, ...] | None, peer: tuple[Any, ...] | None) -> int
     peer_host = _packed(peer[0])
     if peer_host != own_host and not ipaddress.ip_address(peer_host).is_loopback:
         return None
+    if sys.platform == "darwin":
+        return None if _has_socket((peer_host, peer[1]), (own_host, own[1])) else UNKNOWN_USER
     local = _spellings(peer_host, peer[1])
     remote = _spellings(own_host, own[1])
     has_rows = False
@@ -51,6 +58,26 @@ def other_user(own: tuple[Any, ...] | None, peer: tuple[Any, ...] | None) -> int
         except OSError:  # as when no file descriptor is free, which must not admit anyone
             return UNKNOWN_USER
     return UNKNOWN_USER if has_rows else None
+
+
+def _has_socket(local: tuple[bytes, int], remote: tuple[bytes, int]) -> bool:
+    """Whether a process of this user has a connection with these ends. False if ``lsof`` fails."""
+    _, port = local
+    # No names are looked up, no call may block on a mount, and the output has only lines such as "nLOCAL->REMOTE".
+    command = [LSOF, "-n", "-P", "-b", "-w", "-Fn", "-a", f"-u{os.geteuid()}", f"-iTCP:{port}"]
+    try:
+        listed = subprocess.run(
+            command, stdin=subprocess.DEVNULL, capture_output=True, timeout=LSOF_WAIT_S, check=False
+        )
+        names = (line[1:] for line in listed.stdout.decode("ascii").splitlines() if line.startswith("n"))
+        return any([*map(_end, name.split("->"))] == [local, remote] for name in names if "->" in name)
+    except (OSError, ValueError, subprocess.TimeoutExpired):
+        return False
+
+
+def _end(address: str) -> tuple[bytes, int]:
+    host, _, port = address.rpartition(":")
+    return _packed(host.strip("[]")), int(port)
 
 
 def _packed(host: str) -> bytes:
