@@ -60,19 +60,29 @@ class _Lines:
     def read(self, stage: str) -> Iterator[str]:
         last: list[str] = []  # the parts of a line that may continue in the next block, even after a carriage return
         last_chars = 0
-        row_chars = 0  # of the blocks in which no row has ended
+        row_chars = 0  # of the lines that the unfinished row has so far
         number = 1
         for block in filter(None, self._text.blocks(stage)):
             if "\n" in block or "\r" in block or (last and last[-1].endswith("\r")):
-                text = "".join([*last, block])
+                # The parts may be megabytes, so they are joined once, and stay out of the wide buffer of ``_split``.
+                text = "".join([*last[-1:], block])
                 end = max(text.rfind("\n"), text.rfind("\r", 0, -1)) + 1
-                lines, rest = text[:end], text[end:]
-                self.has_row_ended = False
-                yield from _split(lines)
-                number += lines.count("\n") + lines.count("\r") - lines.count("\r\n")
-                row_chars = 0 if self.has_row_ended else row_chars + len(lines)
-                last = [rest]
-                last_chars = len(rest)
+                lines = _split(text[:end]).readlines()
+                if lines:
+                    lines[0] = "".join([*last[:-1], lines[0]])
+                    last.clear()
+                else:
+                    del last[-1:]
+                for line in lines:
+                    row_chars = len(line) if self.has_row_ended else row_chars + len(line)
+                    if row_chars > ROW_CHARS_MAX:
+                        raise _LongRow
+                    self.has_row_ended = False
+                    yield line
+                row_chars = 0 if self.has_row_ended else row_chars
+                number += len(lines)
+                last.append(text[end:])
+                last_chars = sum(map(len, last))
             else:
                 last.append(block)
                 last_chars += len(block)
@@ -91,7 +101,7 @@ class _LongRow(Exception):
     """The lines of one row are too long together. Only the reader knows the number of that row."""
 
 
-def _split(text: str) -> Iterator[str]:
+def _split(text: str) -> io.StringIO:
     """Unlike ``str.splitlines``, this splits only at carriage returns and line feeds."""
     return io.StringIO(text, newline="")
 

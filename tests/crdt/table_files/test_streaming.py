@@ -110,10 +110,11 @@ def test_an_endless_row_is_refused(content: bytes, text: str, monkeypatch: pytes
         (b"", b"x", "line 1"),
         (b"place\nOslo\n", b"x,", "line 3"),
         (b'place\nOslo\n"', b"x" * 79 + b"\n", "row 3"),
+        (b'place\nOslo\n"', b"x" * 5_000_000 + b"\n", "row 3"),
         (b'{"place": "Oslo"}\n{"place": "', b'\\"}', "line 2"),
         (b'[\n{"place": [', b'{"a": "]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]]"},', "line 2"),
     ],
-    ids=["a header", "cells", "a cell with line ends", "a string", "objects"],
+    ids=["a header", "cells", "a cell with line ends", "a cell with long lines", "a string", "objects"],
 )
 def test_an_oversized_row_is_refused_before_it_is_built(start: bytes, filling: bytes, place: str) -> None:
     content = start + filling * (20_000_000 // len(filling))
