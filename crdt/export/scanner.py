@@ -14,11 +14,15 @@ from typing import Any, NamedTuple
 
 from gossamer.crdt.core.decoding import BOM, InvalidText, TextDecoder
 from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.value import VALUE_BYTES_MAX
 
 WINDOW_BYTES = 64 << 10  # a larger value widens the window
 LARGE_BYTES = 1 << 20
+STRING_CHARS_MAX = 7 * VALUE_BYTES_MAX  # an escape takes six characters for one byte
+KEY_CHARS_MAX = 256  # of a key that an error names
 MARGIN = 16  # characters that may decide what a token is: more than -Infinity, or an escaped pair of surrogates
 
+_LAST_KEY = re.compile(r'("(?:[^"\\]|\\u[0-9a-fA-F]{4})*")\s*:\Z')
 _NOT_SPACE = re.compile(r"[^ \t\n\r]")
 
 
@@ -123,6 +127,8 @@ class Scanner:
                 if is_last or (wrong.pos <= limit and not wrong.msg.startswith("Unterminated")):
                     self._at = wrong.pos
                     raise self._error(wrong.msg) from None
+                if len(self._window) - wrong.pos > STRING_CHARS_MAX:
+                    self._refuse_unless_text(wrong.pos)
             except ValueError:
                 if is_last or self._window[-1] not in "0123456789.eE+-":  # else it may turn out to be a float
                     raise InvalidValue("the export has a number with thousands of digits") from None
@@ -130,6 +136,20 @@ class Scanner:
                 if is_last or end <= limit:
                     return value, end
             self._advance()
+
+    def _refuse_unless_text(self, start: int) -> None:
+        """Refuse the long string at ``start`` before all of it is read. Only a text can be that long."""
+        before = self._window[:start].rstrip()
+        key = _LAST_KEY.search(before[-KEY_CHARS_MAX:])
+        if key is not None and json.loads(key[1]) == "$text":
+            return
+        self._at = start
+        line, column = self._place()
+        subject = "a value" if key is None else f"the value of {key[1]:.80}"
+        raise InvalidValue(
+            f"line {line}, column {column}: {subject} must be at most {VALUE_BYTES_MAX} bytes; "
+            "store large data as a blob"
+        )
 
     def _advance(self) -> bool:
         """Move the window to the position, and add text to it. Returns False at the end of the source."""

@@ -244,3 +244,26 @@ def test_a_large_file_of_other_json_is_refused_at_its_beginning(beginning: str) 
     with pytest.raises(InvalidValue, match="not an export"):
         finish(decoder.steps())
     assert decoder.done < 100_000
+
+
+@pytest.mark.parametrize(("value", "subject"), [('"%s"', "a value"), ('{"a": {"note": "%s"}}', 'the value of "note"')])
+def test_an_oversized_string_is_refused_before_it_is_read(value, subject):
+    form = '{"format": "gossamer-export", "version": 1, "values": {"k": ' + value + "}}"
+    text = (form % ("x" * 30_000_000)).encode()
+    tracemalloc.start()
+    try:
+        with pytest.raises(InvalidValue, match=f"line 1, column .*: {subject} must be at most 262144 bytes"):
+            Document("a").restore(text)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 50_000_000
+
+
+def test_a_text_may_be_longer_than_any_value(monkeypatch):
+    monkeypatch.setattr("gossamer.crdt.export.scanner.STRING_CHARS_MAX", 1000)
+    source, target = Document("source"), Document("target")
+    for text in (source.text("top"), source.map("pages").text("nested")):
+        text.insert(0, "x" * 200_000)
+    target.restore(source.export())
+    assert target.get("top") == target.get("pages")["nested"] == "x" * 200_000

@@ -107,11 +107,14 @@ def import_(file: Path, dry_run: bool, **done: Unpack[WriteOptions]) -> None:
 
     The JSON has the keys space, added, changed, deleted, losses, conflicts, durable and confirmed.
     """
+    from gossamer.mesh.control.export_requests import EXPORT_BYTES_MAX
     from gossamer.mesh.control.session import PART_BYTES
 
     name = "standard input" if str(file) == "-" else str(file)
     fields = {"space": done["space"], "dry_run": dry_run, "confirm": confirmation_of(done), "timeout": done["timeout"]}
     size = 0 if str(file) == "-" else file.stat().st_size  # the size of a pipe is unknown
+    if size > EXPORT_BYTES_MAX:
+        raise Misused(f"{name}: an export must be at most {EXPORT_BYTES_MAX >> 30} GiB", "nothing was changed")
     with click.open_file(str(file), "rb") as source, client_of(done["data"], done["mesh"]) as client:
         beginning = source.read(PART_BYTES)
         is_whole = len(beginning) < PART_BYTES
