@@ -12,6 +12,7 @@ from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.export.content import Content, content_of
 from gossamer.crdt.export.records import DELETED, NO_RECORD, UNMARKED, ExportedRecord, Marks, read_record
 from gossamer.crdt.tables.reading import ids_in
+from gossamer.crdt.tables.trash import has_trash
 from gossamer.crdt.types.map import MapStore
 
 KEPT_IDS_MAX = 16_384  # ids kept across all maps, about 1 MiB; further ones are walked again each time
@@ -29,6 +30,7 @@ class Capture:
         self.defaults = sorted(declared_paths(doc))
         self._default_records = {path[:2] for path in self.defaults}
         self.tables = table_keys(doc)
+        self.with_trash = [key for key in sorted(self.tables) if has_trash(doc, key)]
         self.keys = sorted({*doc._root.live_keys(), *self.tables})
         # An export has the marks after all values. Most records have the same ones, so a byte for each id saves
         # reading the table twice.

@@ -38,6 +38,7 @@ class Export:
     tables: dict[str, SpooledEntries[Marks]] = field(default_factory=dict)
     conflicts: dict[str, list[Place]] = field(default_factory=dict)  # see ``conflicts_in``
     defaults: list[Keys] = field(default_factory=list)
+    with_trash: list[str] = field(default_factory=list)  # the tables that have this option
 
     def records(self, key: str) -> Iterator[tuple[str, ExportedRecord]]:
         """The entries of a table or a plain map, in the order of their ids."""
@@ -55,6 +56,7 @@ class _Fields(msgspec.Struct, forbid_unknown_fields=True):
     values: Any
     space: Annotated[str, msgspec.Meta(min_length=1)] | None = None
     tables: dict[str, Any] = {}
+    trash: list[str] = []
     defaults: list[Annotated[tuple[str, ...], msgspec.Meta(min_length=1)]] = []
 
 
@@ -144,7 +146,10 @@ class Decoder:
             raise InvalidValue(f"{cause}: upgrade gossamer")
         checked = convert(fields, _Fields)
         self.export.defaults = checked.defaults
-        for key in (*sorted(self.export.keys), *self.export.tables):
+        self.export.with_trash = checked.trash
+        for key in checked.trash:
+            self._attempt(("trash",), check_key, TABLE_MARKS + key)
+        for key in (*sorted(self.export.keys), *self.export.tables, *checked.trash):
             if is_reserved(key):
                 self._refuse((), InvalidValue(f"the key {key!r:.80} is reserved"))
         for path in checked.defaults:

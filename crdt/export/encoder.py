@@ -63,6 +63,8 @@ def _fields(capture: Capture, space: str | None) -> Iterator[tuple[str, Iterable
     yield "values", _large_map(values, is_tagged=has_tag(keys))
     if tables := [key for key in sorted(capture.tables) if any(capture.marks(key))]:
         yield "tables", _object((key, _table(capture, key)) for key in tables)
+    if capture.with_trash:
+        yield "trash", [_to_json(capture.with_trash)]
     if capture.defaults:
         yield "defaults", [_block("[", [_to_json(path) for path in capture.defaults], "]")]
 

@@ -17,6 +17,7 @@ from gossamer.crdt.export.entries import paired
 from gossamer.crdt.export.records import NO_RECORD, ExportedRecord, read_record, write_record
 from gossamer.crdt.export.writes import Steps, delete_key, finish, forget_copies, has_copies, write_key
 from gossamer.crdt.tables.reading import ids_in
+from gossamer.crdt.tables.trash import enable_trash
 from gossamer.crdt.types.map import MapStore
 from gossamer.crdt.types.objects import Map
 
@@ -74,7 +75,7 @@ class Restore:
         export = self._export
         doc.reconcile()  # else the first write would start it, after some values have been compared
         present = set(self._root.keys())
-        tables = {*table_keys(doc), *export.tables}
+        tables = {*table_keys(doc), *export.tables, *export.with_trash}
         keys = sorted({*present, *export.keys, *tables})
         self.total = sum(max(export.size(key), estimate_entries(doc, key)) for key in keys)
         for key in keys:
@@ -103,6 +104,9 @@ class Restore:
             before = self._doc.upcoming
 
     def _write_table(self, key: str) -> Steps:
+        if key in self._export.with_trash:
+            enable_trash(self._doc, key)  # first, so that it holds for the deletes of this restore
+            yield
         kinds = self._kinds(key)
         has_contents = key in self._export.maps
         # As in ``write_key``: an object of another type stays only if it is hidden, and no value differs.

@@ -10,6 +10,7 @@ import pytest
 
 from gossamer import Counter, FieldChange, InvalidValue, RecordChange, Text
 from gossamer.crdt import Document
+from gossamer.crdt.tables.trash import enable_trash
 
 SEEDS = [*range(4), *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(4, 200))]
 START = datetime(2027, 1, 1, tzinfo=UTC)
@@ -230,3 +231,15 @@ def test_records_without_content_from_plain_maps_and_with_many_parts_come_back()
     for id in table.deleted():
         table.undelete(id)
     assert dict(table) == records | {"plain": Lists({"a": [1]})}
+
+
+@pytest.mark.parametrize("ids", [[], ["a"]])
+def test_an_export_has_the_option(ids):
+    source, target = Document("source"), Document("target")
+    source.table("issues", Issue, trash=True).update({id: issue() for id in ids})
+    enable_trash(source, "issues")
+    target.restore(source.export())
+    issues = target.table("issues", Issue)
+    issues["b"] = issue()
+    del issues["b"]
+    assert (list(issues), list(issues.deleted())) == (ids, ["b"])
