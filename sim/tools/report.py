@@ -37,6 +37,12 @@ MESSAGES = ("write", "message", "upkeep", "datagram", "http", "sql", "redis")  #
 UPKEEP = frozenset({"upkeep", "datagram", "fact", "commit", "open"})
 _LIFE_KINDS = ("crash", "kill", "life")
 _OF_A_CHILD = re.compile(r" \(child \d+\)")  # in the text of a fault
+# What a fault of a directed link does, by its kind. Its text is SENDERS>RECEIVERS.
+_DIRECTED = {
+    "one_way": "packets from {} to {} are dropped",
+    "clog": "packets from {} to {} are held back",
+    "stall": "one connection from {} to {} is held back",
+}
 _LIVES = frozenset({"start", "crash", "kill", "exit", "pause", "resume"})
 
 
@@ -160,10 +166,12 @@ def data_of(scenario: Scenario, outcome: Outcome, recorder: Recorder, replay_com
                 "key": fault.key,
                 "kind": fault.kind,
                 "text": fault.text,
+                "meaning": _meaning(fault),
                 "from": fault.began // 1000,
                 "to": None if fault.ended is None else fault.ended // 1000,
                 "fired": fault.fired,
                 "muted": fault.muted,
+                "asked": fault.asked,
                 "nodes": _affected_nodes(fault.text, names),
             }
             for fault in world.faults
@@ -255,11 +263,33 @@ def _final_checks(outcome: Outcome) -> list[dict[str, Any]]:
     all_fired = {None: True, "NeverFired": False}.get(kind)  # any other failure ended the run before this check
     if any(warning.startswith(NEVER_FIRED) for warning in outcome.warnings):
         all_fired = False
+    # An optional fault may have no effect. The page then counts the faults instead, so that it agrees with its table.
+    faults = [fault for fault in outcome.world.faults if not fault.muted] if outcome.world else []
+    is_shown = all_fired is False or (bool(faults) and all(fault.fired or fault.asked for fault in faults))
     return [
         {"name": "no unhandled error in a node", "held": kind != "NodeFailed"},
-        {"name": "every requested fault took effect", "held": all_fired},
+        *([{"name": "every requested fault took effect", "held": all_fired}] if is_shown else []),
         {"name": "all checks of the scenario", "held": kind is None},
     ]
+
+
+def _meaning(fault: Fault) -> str:
+    """Return in words what the text of a network fault says in signs, or ""."""
+    head, _, rest = fault.text.partition(" ")
+    if fault.kind in _DIRECTED and head.count(">") == 1:
+        return _DIRECTED[fault.kind].format(*head.replace(",", ", ").split(">"))
+    if fault.kind == "partition" and head == "ring":
+        return "each reaches only its nearest neighbours in this ring"
+    if fault.kind not in ("partition", "flapping", "reset") or "|" not in head:
+        return ""
+    sides = " and ".join(f"({side.replace(',', ', ')})" if "," in side else side for side in head.split("|"))
+    if fault.kind == "reset":
+        return f"the connections between {sides} are reset"
+    if fault.kind == "flapping":
+        return f"{sides} cannot reach each other, again and again"
+    if rest.startswith("over "):
+        return f"{sides} cannot reach each other, but both reach {rest.removeprefix('over ').replace(',', ', ')}"
+    return f"{sides} cannot reach each other"
 
 
 def _affected_nodes(text: str, names: Sequence[str]) -> list[list[int]]:
