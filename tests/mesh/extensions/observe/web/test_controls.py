@@ -90,6 +90,31 @@ async def test_a_cancel_is_only_requested_while_a_once_runs(tab: Tab, tmp_path: 
         assert "Cancel requested" not in await text_of(tab, "main") and (await paying.refresh()).state == "canceled"
 
 
+async def test_a_task_that_completes_despite_a_cancel_is_not_counted_as_canceled(tab: Tab, tmp_path: Path) -> None:
+    agent, began, may_end = Agent("shop"), asyncio.Event(), asyncio.Event()
+
+    async def charge() -> None:
+        began.set()
+        await may_end.wait()
+
+    @agent.task("pay")
+    async def pay(ctx: TaskContext) -> None:
+        await ctx.once("charge", charge)
+
+    async with served(tmp_path, [agent], write=True) as page:
+        await page.nodes[0].submit(pay)
+        await asyncio.wait_for(began.wait(), NEVER_S)
+        await page.open(tab, "tasks")
+        await tab.focus("td input")
+        await tab.press(" ")
+        await tab.use("#batch button", "Cancel 1")
+        await tab.use("#batch button", "Yes")
+        await tab.shows(".notice", "Cancel requested for 1.")
+        may_end.set()
+        await tab.shows(".notice", "ended as completed")
+        assert "0 of 1 task canceled." in await text_of(tab, ".notice")
+
+
 async def test_tasks_are_submitted_from_their_list_and_counted_while_they_ask(tab: Tab, tmp_path: Path) -> None:
     agent = Agent("desk")
 
