@@ -25,6 +25,7 @@ from gossamer.crdt.core.removal import TotalsPlain, counters_in
 from gossamer.crdt.core.value import pack, unpack
 from gossamer.crdt.engine.change import CHANGE_BYTES_MAX, Change, Item
 from gossamer.crdt.engine.creations import Creations
+from gossamer.crdt.engine.retirement import Barrier
 from gossamer.crdt.engine.tree import Tree
 from gossamer.crdt.sequence.edits import RANGE_FIELDS, Erase, Insert, Place
 from gossamer.crdt.sequence.fugue import RIGHT
@@ -65,10 +66,14 @@ class Rebase:
 
     ``kept`` has the last sequence number that stays in each old log. All later changes of these logs must be passed to
     ``repeat`` or ``skip``. ``before`` is the document without them, and is only read.
+
+    With ``is_reproducible``, the result is a little larger, but does not depend on what others have overwritten in
+    ``before``. Replicas that convert the same changes at different times then get the same result.
     """
 
-    def __init__(self, before: Tree, actor: str, kept: Mapping[str, int]) -> None:
+    def __init__(self, before: Tree, actor: str, kept: Mapping[str, int], *, is_reproducible: bool = False) -> None:
         self._before = before
+        self._is_reproducible = is_reproducible
         self._actor = actor
         self._kept = {old: seq for old, seq in kept.items() if seq}
         self._ends = kept
@@ -86,6 +91,7 @@ class Rebase:
         # The change in progress.
         self._actors: Sequence[str] = ()  # its old author, and then the actors of its old references
         self._names: dict[str, int] = {}  # its new references
+        self._only_creates = False
 
     def repeat(self, change: Change) -> list[Change] | None:
         """Return what ``change`` becomes, or None if it cannot be repeated. Garbage collection becomes nothing."""
@@ -114,7 +120,18 @@ class Rebase:
             if isinstance(op, Insert):
                 self._anchors[change.actor, seq] = self._anchor(op.place, seq)
 
+    def pad(self, change: Change) -> list[Change]:
+        """Return operations without an effect, one for each that the conversion of ``change`` has just left out."""
+        count = change.seq + change.count - 1 - self._ends[change.actor] - self._last
+        if not count:
+            return []
+        self._names = {}
+        first = self._last + 1
+        self._last += count
+        return [self._change([Barrier("", False)] * count, first, change.hlc)]
+
     def _begin(self, change: Change) -> None:
+        self._only_creates = type(change.ops) is Creations
         self._actors = [change.actor, *change.names]
         self._names = {}
         for actor, seq in change.needs.items():
@@ -168,7 +185,7 @@ class Rebase:
                 parent = self._before.find(steps[:-1], MapStore)
                 removed = [((), store) for store in (() if parent is None else parent.at(steps[-1]))]
                 self._drop_rights(steps)
-                return Delete(path, self._seen(op.seen, bool(removed)), self._totals(op.totals, removed))
+                return Delete(path, self._seen(op.seen, self._removes(removed)), self._totals(op.totals, removed))
             case Move():
                 who, element_seq, offset = op.element
                 name = self._renamed((self._actors[who], element_seq if who else seq - element_seq, offset))
@@ -214,7 +231,9 @@ class Rebase:
                 del self._rights[counter]
         store = self._before.find(steps, ListStore)
         removed = [((name,), child) for name, child in (() if store is None else store.inside()) if is_erased(name)]
-        return EraseObjects(path, targets, self._seen(op.seen, bool(removed)), self._totals(op.totals, removed))
+        return EraseObjects(
+            path, targets, self._seen(op.seen, self._removes(removed)), self._totals(op.totals, removed)
+        )
 
     def _value(self, op: Write) -> bytes:
         """Return the value of ``op``. The mark of an expanded default has sequence numbers (``defaults.copies``)."""
@@ -229,11 +248,17 @@ class Rebase:
 
     def _had(self, op: Op, steps: tuple[Step, ...]) -> bool:
         """Whether ``op`` may replace a write that stays in an old log."""
+        if self._is_reproducible:
+            return not self._only_creates
         assert op.store is not None
         store = self._before.find(steps, op.store)
         if store is None or type(op) is not Put:
             return store is not None
         return op.element in store.added  # so that a bulk of new elements is still packed
+
+    def _removes(self, removed: Sequence[object]) -> bool:
+        """Whether a removal of these objects may replace a write that stays in an old log."""
+        return self._is_reproducible or bool(removed)
 
     def _seen(self, flat: Sequence[int], replaces_kept: bool) -> tuple[int, ...]:
         pairs = [(self._actors[flat[at] + 1], flat[at + 1]) for at in range(0, len(flat), 2)]

@@ -361,7 +361,8 @@ class Plumtree:
 
     def _serve(self, peer: NodeId, slot: Slot, after: int) -> list[Effect]:
         """Send ``peer`` the frames after ``after``, which it has requested."""
-        if self._logs.head(slot).seq <= after:
+        # A forked log has frames beyond its head, which its writer needs in order to repeat them.
+        if self._logs.head(slot).seq <= after and slot.origin not in self._logs.forked:
             self.routes.caught_up(peer, slot)
             return []
         # Pushes pause until ``Served``. They take another lane, so they would arrive twice or leave a gap.

@@ -382,12 +382,14 @@ class OpenSpaces:
             replica.writer.check_open()
             return joining.awaits("writes") or self._is_stranded(replica, logs)
 
+        def is_settled() -> bool:
+            """Whether no write may still move to another log. A member may report a log, but have another history."""
+            return not (logs and replica.state.backup.disputed) and replica.state.forks.attempt is None
+
         async def ask_members() -> None:
             for log in logs:  # usually one; there are more after a restored backup or a failed commit
                 await self._confirmations.confirm(log, level, deadline, disks)
-            # A member that reports a disputed log that far may have the other history.
-            disputed = replica.state.backup.disputed
-            if logs and disputed and not await self._holders.until(lambda: not disputed, deadline):
+            if not is_settled() and not await self._holders.until(is_settled, deadline):
                 raise self._confirmations.failure_alone(replica.title, level, is_syncing=True)
 
         was_new = joining.awaits("writes")

@@ -50,7 +50,7 @@ from gossamer.mesh.state.receipts import Receipts
 from gossamer.mesh.state.replica.compaction.shrinking import shrink
 from gossamer.mesh.state.replica.held_logs import HeldLogs
 from gossamer.mesh.state.replica.joining.joining import join
-from gossamer.mesh.state.replica.logs import forks, revocation
+from gossamer.mesh.state.replica.logs import backup, forks, revocation
 from gossamer.mesh.state.replica.logs.retirement import retire
 from gossamer.mesh.state.replica.model.owner import ReplicaOwner
 from gossamer.mesh.state.replica.model.snapshot import Snapshot
@@ -230,8 +230,8 @@ class Spaces:
             for log in replica.logs.values():
                 if log.head.seq:
                     self._services.feed(Held(log.slot, 0, log.head, None, 0))
-                    if log.fork:
-                        replica.perform(forks.on_grown(replica.state, log))
+                if log.fork:
+                    replica.perform(forks.on_grown(replica.state, log))
             if replica.state.compaction.checkpoint is not None or replica.may_migrate():
                 self._upkeep.maybe_compact(replica)
 
@@ -582,6 +582,10 @@ class Spaces:
         known = list(members)
         self.reception.members(sum(state in PRESENT for _, state, _, _ in known))
         self._recount(self.quorum.members(known))
+        for replica in self._replicas.values():  # the holder of a partial space need not be a neighbour
+            for peer in sorted(set().union(*replica.state.backup.disputed.values())):
+                if peer not in self._linked and not self.quorum.is_present(peer):
+                    replica.perform(backup.on_unreachable(replica.state, peer))
 
     def _recount(self, came: Iterable[NodeId] = ()) -> None:
         """Notify the parts that the counted members may have changed, and that some ``came`` online."""
@@ -603,6 +607,7 @@ class Spaces:
             self.confirmations.unlinked(peer)
             for replica in self._replicas.values():
                 forks.on_unlinked(replica.state, peer)
+                replica.perform(backup.on_unreachable(replica.state, peer))
             return
         self._linked[peer] = None
         self.confirmations.linked(peer)

@@ -75,7 +75,7 @@ def withholding(world: World) -> None:
 
 @scenario(nodes=5, seeds=range(10))
 def equivocation(world: World) -> None:
-    """A node sends different histories of its log to different peers. All honest nodes drop the same part of it."""
+    """A node sends different histories of its log to different peers. All honest nodes end with the same state."""
     world.run_until(everybody_sees_everybody, within=10.0)
     *honest, liar = world.nodes
     liar.node.register("before").set("kept")
@@ -89,8 +89,10 @@ def equivocation(world: World) -> None:
     _honest_agree(world, liar.name, total)
     for node in honest:
         shown = node.node.space().value
-        if "lie" in shown or "forked" in shown or shown["before"] != "kept":
-            raise Violated(f"{node.name} kept a part of two histories: {shown}")
+        if shown["before"] != "kept":
+            raise Violated(f"{node.name} lost a write from before the fork: {shown}")
+        if not node.inside.spaces._replicas["main"].state.forks.proofs:
+            raise Violated(f"{node.name} has no proof of the fork")
 
 
 @scenario(nodes=5, seeds=range(10))

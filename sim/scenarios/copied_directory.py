@@ -120,7 +120,7 @@ def _index_of(node: Any, number: int) -> int:
 def _check(member: SimNode, expected: Expected) -> None:
     node = member.node
     value = node.space().value
-    assert (value["total"], value["seats"]) == (expected.total, expected.seats)
+    assert (value["total"], value.get("seats", SEATS)) == (expected.total, expected.seats)
     assert sorted(value.get("tags", ())) == sorted(expected.tags)
     assert {id: sale.cents for id, sale in node.table("sales", Sale).items()} == expected.sales
     assert sorted((card["number"], card["edits"]) for card in value.get("cards", ())) == sorted(expected.cards.items())
@@ -206,3 +206,81 @@ def copied_directory(world: World) -> None:
         _check(member, expected)
     rejected = sorted(write.path for write in laptop.node.space().rejected_writes())
     assert rejected == [("seats",)] * expected.rejected_seats + [("total",)] * expected.rejected_seats
+
+
+@scenario(nodes=0, seeds=range(200))
+def copies_in_any_order(world: World) -> None:
+    """A laptop's disk is put back from one copy, once or twice. The members have different parts of its histories, and
+    meet in any order, with crashes. Every write that is on any disk counts once."""
+    rng = world.seed.stream("story")
+    state = StateConfig(join_inline_bytes=rng.choice([0, 1 << 20]), gc_interval_s=20.0)
+    laptop, *others = world.spawn(rng.randint(3, 4), config=NodeConfig(state=state))
+    world.run_until(everybody_sees_everybody, within=10.0)
+    replicas = rng.choice([None, None, len(world.nodes)])
+    for member in world.nodes:
+        world.run(member.node.space("main", replicas=replicas).ready())
+    expected = Expected()
+
+    def work(till: Till, times: int) -> None:
+        for _ in range(times):
+            till.write(laptop)
+            world.run(laptop.node.space().flush())
+            world.run_for(rng.random() * 0.2)
+
+    def run_only(*members: SimNode) -> None:
+        for member in world.nodes:
+            if member.alive and member not in members:
+                rng.choice([member.kill, member.crash])()
+        for member in members:
+            if not member.alive:
+                member.restart()
+                member.node.space("main", replicas=replicas)
+
+    def deliver() -> None:
+        world.run(laptop.node.space().confirm("one", timeout=60.0))
+
+    first = Till(expected, rng, [])
+    work(first, rng.randint(1, 10))
+    world.run(laptop.node.space().confirm("all", timeout=60.0))
+    backup = laptop.machine.disk.copy()
+
+    histories = rng.randint(2, len(others))
+    for number, witness in enumerate(others[:histories]):
+        till = Till(expected, rng, first.numbers[number::histories])
+        if number:
+            run_only()
+            laptop.machine.disk.restore(backup)
+            run_only(laptop)
+            work(till, rng.randint(0, 3))
+        if histories < len(others) and not number:  # this member gets only the beginning of the first history
+            run_only(laptop, witness, others[-1])
+            work(till, rng.randint(1, 4))
+        run_only(laptop, witness)
+        work(till, rng.randint(1, 6))
+        deliver()
+    if rng.random() < 0.5:
+        run_only(laptop)
+        work(till, rng.randint(1, 3))
+
+    late = rng.choice([None, others[0]])  # it may return only after the others have resolved the fork
+    for _ in range(rng.randint(0, 6)):
+        run_only(*rng.sample([member for member in world.nodes if member is not late], 2))
+        world.run_for(rng.choice([0.01, 0.1, 0.3, 3.0, 30.0]) * rng.random())
+        if laptop.alive and rng.random() < 0.5:
+            work(Till(expected, rng, []), 1)
+    if late is not None:
+        run_only(*(member for member in world.nodes if member is not late))
+        world.run_for(3 * state.gc_interval_s)
+    run_only(*world.nodes)
+    world.run_until(everybody_sees_everybody, within=60.0)
+    world.run_for(10.0)
+    world.run(laptop.node.space().confirm("all", timeout=60.0))
+    world.run_until(converged, within=30.0)
+    for member in world.nodes:
+        _check(member, expected)
+    assert not laptop.node.space().rejected_writes()
+
+    world.run_for(2 * state.gc_interval_s)
+    assert not any(member.inside.spaces._replicas["main"].state.forks.dropped for member in world.nodes)
+    for member in world.nodes:
+        _check(member, expected)

@@ -11,6 +11,7 @@
     spare   stream                     the digests of blocks that may be on this disk without being in the base
     spare   stream, b"kept"            the same for the blocks of an unfinished join
     forks   stream, origin             two stubs of frames that prove equivocation
+    branch  stream, origin, digest     a frame beyond such a fork, until its writer has repeated it (``branches.py``)
     ends    stream, origin             the first sequence that its author had no right to write (``revocation.py``)
     apart   stream, origin             empty; marks a former own log that no peer has agreed with (``backup.py``)
     unsent  stream, origin             the sequence after which a log of our own was sent to no peer (``provenance.py``)
@@ -47,6 +48,7 @@ OWN = "own"
 FRAMES = "frames"
 BASE = "base"
 FORKS = "forks"
+BRANCHES = "branch"
 APART = "apart"
 LOST = "lost"
 COUNTED = "counted"
@@ -128,7 +130,7 @@ def after_prefix(prefix: bytes) -> bytes:
 def stream_ranges(stream: str, *, spare: tuple[str, ...] = ()) -> list[KeyRange]:
     """Return the ranges of keys that delete a stream from all tables, except those listed in ``spare``."""
     key = stream_key(stream)
-    tables = OWN, FRAMES, BASE, BLOCKS, DELTAS, SPARE, FORKS, APART, UNSENT, COMPACTED, ENDS, *REJECTED
+    tables = OWN, FRAMES, BASE, BLOCKS, DELTAS, SPARE, FORKS, BRANCHES, APART, UNSENT, COMPACTED, ENDS, *REJECTED
     prefixes = [*((table, key) for table in tables), (HINTS, ready_key(stream)), (HINTS, unreported_key(stream))]
     return [(table, prefix, after_prefix(prefix)) for table, prefix in prefixes if table not in spare]
 

@@ -142,11 +142,13 @@ class Exchange:
             page = positions[at : at + PAGE]
             answer = Holds(compare.stream, compare.number, is_keeper, is_complete, is_same, len(positions), page)
             self._network.post(peer, answer)
-        if not is_same:
-            for proof in self._replica.state.forks.proofs.values():
+        forks = self._replica.state.forks
+        for origin, proof in forks.proofs.items():
+            # The writer of a forked log answers the proof by asking for the frames that it has to repeat.
+            if not is_same or (origin.node == peer and origin in forks.dropped):
                 self._network.post(peer, proof)
-            if compare.is_mutual and peer in self.partners:
-                self.partners[peer].is_due = True
+        if not is_same and compare.is_mutual and peer in self.partners:
+            self.partners[peer].is_due = True
 
     def on_answer(self, peer: NodeId, answer: Holds) -> None:
         partner = self.partners.get(peer)

@@ -170,10 +170,8 @@ class Reception:
                 replica.perform(forks.on_peer_head(replica.state, Origin(entry.origin), entry.seq, peer))
 
     def is_proven(self, proof: Proof) -> bool:
-        """Whether this fork of the log, or an earlier one, is known already."""
-        replica = self._replicas.get(proof.slot.stream)
-        log = None if replica is None else replica.logs.get(proof.slot.origin)
-        return replica is not None and log is not None and forks.is_proven(replica.state, log, proof.seq)
+        """Always false: a known proof is handled too, since its sender may keep frames beyond the fork."""
+        return False
 
     def on_proof(self, peer: NodeId, proof: Proof) -> None:
         if not proof.has_one_predecessor:  # all nodes must truncate the log at the same position
@@ -200,4 +198,4 @@ class Reception:
         if replica.writer.open_transaction is not None:
             replica.writer.defer(("proof", log.slot.origin), lambda: self.on_proof(peer, proof))
             return
-        replica.perform(forks.prove(replica.state, log, proof))
+        replica.perform(forks.on_proof(replica.state, log, proof, peer))

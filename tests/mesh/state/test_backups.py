@@ -106,7 +106,7 @@ def test_what_was_withdrawn_is_not_served_while_it_is_still_on_disk() -> None:
     assert len(served) >= 2 and served == theirs[: len(served)]
 
 
-def test_a_member_that_invents_a_history_of_ours_holds_it_up_for_seconds_and_once() -> None:
+def test_a_member_that_invents_a_history_of_ours_holds_it_up_only_while_it_is_linked() -> None:
     table = Table()
     table.pushes = False
     a, b = Peer(table, "a"), Peer(table, "b")
@@ -117,11 +117,25 @@ def test_a_member_that_invents_a_history_of_ours_holds_it_up_for_seconds_and_onc
     table.link_all()
     again.spaces.peer_holds(b.id, [Have("main", slot.origin, 2, b"an invented hash")])
     assert again.spaces.logs.frames_after(slot, 0, 1 << 20) == []
-    table.env.run_for(10.5)
-    assert len(again.spaces.logs.frames_after(slot, 0, 1 << 20) or []) == 3
-    again.spaces.peer_holds(b.id, [Have("main", slot.origin, 2, b"an invented hash")])
+    table.isolate(b)
+    again.spaces.linked(b.id, False)
     assert len(again.spaces.logs.frames_after(slot, 0, 1 << 20) or []) == 3
     assert not again.told(WritesLost) + again.told(LogForked)
+
+
+def test_the_proof_of_another_history_may_take_any_time() -> None:
+    table, again, b = offline_backup(8)
+    slot = slot_of(again)
+    table.link_all()
+    head = b.spaces.logs.log_of(slot).head
+    table.loss = 1.0
+    again.spaces.peer_holds(b.id, [Have("main", slot.origin, head.seq, head.hash)])
+    table.env.run_for(600.0)
+    assert again.spaces.logs.frames_after(slot, 0, 1 << 20) == []
+    table.loss = 0.0
+    table.repair()
+    assert again.space().value == b.space().value == {"n": 811}
+    assert not again.told(LogForked) + b.told(LogForked)
 
 
 def test_what_was_written_while_in_doubt_rests_on_nothing_that_is_taken_back() -> None:

@@ -292,8 +292,10 @@ def test_a_history_everyone_compacted_is_not_undone_by_a_later_proof() -> None:
     frames = [parse(raw) for raw in b.spaces.logs.frames_after(slot, 0, 1 << 20) or []]
     assert len(frames) == 25
     b.receive(a.id, forged(a, frames[10].first, frames[10].previous, 7))
+    table.isolate(a)
     table.env.run_for(0.5)
     assert sum(b.space().value.values()) == 40
+    table.heal()
     holds = [Have(slot.stream, slot.origin, 100, frames[-1].digest)]
     b.spaces.peer_holds(a.id, holds)
     b.spaces.peer_holds(a.id, holds)

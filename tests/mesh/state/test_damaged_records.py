@@ -328,7 +328,7 @@ def test_what_lies_behind_a_record_that_rotted_is_kept_when_the_space_is_made_an
     table.link_all()
     table.repair()
     assert a.space().digest() == b.space().digest() == c.space().digest()
-    assert a.space().value["n"] == 1000 + shared + alone + (2 if cause == "the disk refuses" else 1)
+    assert a.space().value["n"] == 1000 + shared + alone + (2 if cause == "the disk refuses" else 2 + 50)
     assert a.space().rejected_writes() == []
     assert {fact.origin for each in (a, b, c) for fact in each.told(LogForked)} <= {log_of_c}
 

@@ -80,7 +80,7 @@ def test_what_is_written_while_anothers_fork_is_proven_is_everybodys(acts: list[
     table.env.run_for(0.1)
     table.repair()
     assert a.told(LogForked) and not a.faults + b.faults
-    wrote = 1001 + 10 * sum(act != "time" for act in acts) + 200 * is_open
+    wrote = 1002 + 10 * sum(act != "time" for act in acts) + 200 * is_open  # c has repeated its second write
     assert [each.space().value for each in (a, b, c)] == [{"n": wrote}] * 3
     assert a.space().digest() == b.space().digest() == c.space().digest()
     assert a.told(StateLost) == a.told(LogRenewed) == []

@@ -2,10 +2,10 @@
 
 If the node writes before it meets a peer, its log gets two histories, although it is honest. The mesh has built on the
 original one, so that one stays. The writes since the restore are withdrawn, and repeated in a new log
-(``repetition.py``).
+(``repetition.py``). If they were sent already, to a member that lacked the original, the log has forked (``forks.py``).
 
-An own log is unchecked from the start of the node until a peer's history agrees with it. It is disputed while a peer
-reports another history that it has not proven yet.
+An own log is unchecked from the start of the node until a peer's history agrees with it. It is disputed while a
+reachable peer reports another history that it has not proven yet.
 
 Writes to an unchecked log may belong to a second history.
 """
@@ -22,7 +22,7 @@ from gossamer.mesh.state.base import records
 from gossamer.mesh.state.replica.compaction import base
 from gossamer.mesh.state.replica.logs import own_log, rejected_writes
 from gossamer.mesh.state.replica.logs.repetition import Tail, repeat
-from gossamer.mesh.state.replica.model.actions import Actions, Feed, Pause, Rebuild, Seal, SendToPeer, Start
+from gossamer.mesh.state.replica.model.actions import Actions, Feed, Pause, Seal, SendToPeer, Start
 from gossamer.mesh.state.replica.model.log import Log, follows
 from gossamer.mesh.state.replica.model.provenance import CompactedFrames, Provenance
 from gossamer.mesh.state.replica.model.replay import changes_of
@@ -30,10 +30,10 @@ from gossamer.mesh.state.replica.model.snapshot import Snapshot
 from gossamer.mesh.state.replica.model.state import SpaceState
 from gossamer.transport.base import SECOND
 from gossamer.transport.frame import SignedFrame, parse, parse_stub
-from gossamer.transport.identity import NodeId
+from gossamer.transport.identity import NodeId, Origin
 
 ASK_AGAIN_NS = SECOND
-DISPUTE_NS = 10 * SECOND  # the time for a peer to prove another history; an honest peer needs far less
+READER_DISPUTE_NS = 10 * SECOND  # how long the word of a member that may not write holds back this node's frames
 OLDER_COPY = "this disk is an older copy, which was written to apart from the others"
 HELD_BACK_MULTIPLE = 32  # of ``absent_log_bytes_max``: by default 16 MiB, which is about 300,000 small records
 
@@ -78,7 +78,7 @@ def on_peer_head(state: SpaceState, log: Log, seq: int, head: bytes, peer: NodeI
     because a member may lie. Once a log is checked, a second history is treated as a fork.
     """
     state.backup.is_unheard = False
-    if not log.unchecked or log.fork or not may_withdraw(state, log):
+    if not log.unchecked or log.fork or not _may_withdraw(state, log):
         return
     compacted = _compacted(log)
     if seq <= log.floor.seq:
@@ -89,20 +89,28 @@ def on_peer_head(state: SpaceState, log: Log, seq: int, head: bytes, peer: NodeI
         if seq >= log.unchecked.brought:
             yield from own_log.mark_checked(state, log)
         return
-    if log.slot.origin not in state.backup.disputed:
-        state.backup.disputed[log.slot.origin] = set()
+    origin = log.slot.origin
+    if (origin, peer) in state.backup.disbelieved:
+        return
+    if origin not in state.backup.disputed:
+        state.backup.disputed[origin] = set()
         state.base.lock.outdate()  # a compaction that is under way may have the disputed frames
-        yield Start(_expire_dispute(state, log))
-    if (compacted or seq <= log.head.seq) and peer not in state.backup.disputed[log.slot.origin]:
-        state.backup.disputed[log.slot.origin].add(peer)
+    if peer not in state.backup.disputed[origin]:
+        state.backup.disputed[origin].add(peer)
+        if state.rights is not None and not state.rights.vouches(peer, state.title):
+            yield Start(_disbelieve_later(state, origin, peer))
+    if (compacted or seq <= log.head.seq) and (origin, peer) not in state.backup.asked:
         yield from _ask(state, log, peer, min(seq - 1, log.floor.seq))
 
 
 def _ask(state: SpaceState, log: Log, peer: NodeId, after: int) -> Actions:
     """Ask for the peer's frames until the dispute ends. It may have to compact first, and sends nothing meanwhile."""
-    while log.slot.origin in state.backup.disputed:
-        yield SendToPeer(peer, Want(state.name, log.slot.origin, after))
+    origin = log.slot.origin
+    state.backup.asked.add((origin, peer))
+    while peer in state.backup.disputed.get(origin, ()):
+        yield SendToPeer(peer, Want(state.name, origin, after))
         yield Pause(ASK_AGAIN_NS)
+    state.backup.asked.remove((origin, peer))
 
 
 def _is_history(state: SpaceState, log: Log, head: Head) -> bool:
@@ -129,15 +137,35 @@ def _is_history(state: SpaceState, log: Log, head: Head) -> bool:
     return following.first > head.seq  # ``head`` lies in a damaged gap, and not inside this frame
 
 
-def _expire_dispute(state: SpaceState, log: Log) -> Actions:
-    """End the dispute if no peer proves another history in time, so that a liar cannot block this node's writes."""
-    yield Pause(DISPUTE_NS)
-    if log.slot.origin in state.backup.disputed:
-        yield from own_log.mark_checked(state, log)
+def _disbelieve_later(state: SpaceState, origin: Origin, reader: NodeId) -> Actions:
+    """Keep a reader that lies from blocking this node's writes. If it proves its claim later, the log forks."""
+    yield Pause(READER_DISPUTE_NS)
+    if reader in state.backup.disputed.get(origin, ()):
+        state.backup.disbelieved.add((origin, reader))
+        yield from _drop_claim(state, origin, reader)
+
+
+def on_unreachable(state: SpaceState, peer: NodeId) -> Actions:
+    """Stop waiting for the proofs of ``peer``. The logs stay unchecked, so it disputes them again when it returns."""
+    state.backup.disbelieved = {(origin, reader) for origin, reader in state.backup.disbelieved if reader != peer}
+    for origin in list(state.backup.disputed):
+        yield from _drop_claim(state, origin, peer)
+
+
+def _drop_claim(state: SpaceState, origin: Origin, peer: NodeId) -> Actions:
+    state.backup.disputed[origin].discard(peer)
+    if not state.backup.disputed[origin]:
+        yield from own_log.end_dispute(state, origin)
+        log = state.logs[origin]
         yield Feed(Held(log.slot, 0, log.head, None, 0))  # announces the frames that were withheld
 
 
-def may_withdraw(state: SpaceState, log: Log) -> bool:
+def is_unsent(state: SpaceState, log: Log, seq: int) -> bool:
+    """Whether ``log`` may be withdrawn from ``seq`` on, because no other member has that part."""
+    return log.unchecked is not None and log.unchecked.is_unsent(seq) and _may_withdraw(state, log)
+
+
+def _may_withdraw(state: SpaceState, log: Log) -> bool:
     """Whether this is an own log that may be withdrawn.
 
     A log that already has rejected writes is not withdrawn again. A further history of it is treated as a fork.
@@ -233,17 +261,8 @@ def withdraw(state: SpaceState, log: Log, seq: int, doubtful: int = 0) -> Action
     """Withdraw an own log from ``seq`` on, and repeat those writes after ``doubtful`` in a new log."""
     yield Seal()
     tail = Tail.after(state, log, min(log.saved, log.head_before(state.disk, seq)), doubtful)
-    if _was_written_here(state, log):
-        tails = [tail, *_dependent_tails(state, tail)]
-        yield from repeat(state, tails, OLDER_COPY)
-    else:
-        # These frames were fetched. The disk that wrote them repeats them, and to do that here too would double them.
-        tails = [tail]
-        state.truncate(log, tail.kept)
-        yield from rejected_writes.keep(state, log.slot, tail.frames, OLDER_COPY)
-        state.early.drop(log.slot.origin, since=seq)
-        yield Rebuild()
-        yield Feed(Held(log.slot, 0, log.head, None, 0))
+    tails = [tail, *_dependent_tails(state, tail)]
+    yield from repeat(state, tails, OLDER_COPY)
     for withdrawn in tails:
         state.rejected.own_logs.add(withdrawn.log.slot.origin)
         yield from own_log.mark_checked(state, withdrawn.log)  # last, so that it is checked again after a crash

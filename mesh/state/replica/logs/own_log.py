@@ -6,7 +6,6 @@ numbers would be a fork.
 
 from __future__ import annotations
 
-from gossamer.mesh.protocol.effects import Head
 from gossamer.mesh.protocol.facts import LogRenewed, StateLost
 from gossamer.mesh.state.base import records
 from gossamer.mesh.state.replica.model.actions import (
@@ -28,8 +27,8 @@ from gossamer.mesh.state.replica.model.state import SpaceState
 from gossamer.transport.identity import Origin
 
 
-def take_back(state: SpaceState, fault: str, reason: str, to: Head | None = None) -> Actions:
-    """Undo the local writes that are not on disk, and also those after ``to``. Every waiting ``flush`` fails.
+def take_back(state: SpaceState, fault: str, reason: str) -> Actions:
+    """Undo the local writes that are not on disk. Every waiting ``flush`` fails.
 
     Writing continues in a new log. ``fault`` is the text for the errors and for ``StateLost``, and ``reason`` is the
     text for ``LogRenewed``.
@@ -40,7 +39,7 @@ def take_back(state: SpaceState, fault: str, reason: str, to: Head | None = None
     first = safe.seq + 1
     last = state.doc.clock.get(log.actor, 0)
     yield Discard()
-    state.truncate(log, safe if to is None else min(safe, to))
+    state.truncate(log, safe)
     yield from renew(state, reason)
     if last >= first:
         yield Write([], [records.range_from(log.slot, first)])
@@ -118,11 +117,15 @@ def mark_checked(state: SpaceState, log: Log) -> Actions:
     if log.unchecked and (deletes := log.unchecked.on_checked()):
         yield Write([], deletes)
     log.unchecked = None
-    if state.backup.disputed.pop(log.slot.origin, None) is not None:
-        yield Start(_resume_blocked(state))
+    yield from end_dispute(state, log.slot.origin)
     if log.slot.origin in state.backup.apart:
         state.backup.apart.remove(log.slot.origin)
         yield Write([], [(records.APART, log.key, log.key + b"\0")])
+
+
+def end_dispute(state: SpaceState, origin: Origin) -> Actions:
+    if state.backup.disputed.pop(origin, None) is not None:
+        yield Start(_resume_blocked(state))
 
 
 def _resume_blocked(state: SpaceState) -> Actions:

@@ -1,6 +1,6 @@
 """Keeps the writes of this node that the mesh can never accept, for ``space.rejected_writes()``.
 
-Writes are rejected if they lie beyond a fork, a retirement or the end of a right, or if they were made on a copied
+Writes are rejected if they lie beyond a retirement or the end of a right, or if they were made on a copied
 directory and cannot be repeated (``repetition.py``).
 
 Writes behind a damaged record are listed too, since they cannot be applied unless a peer has that record. The frames
@@ -98,7 +98,7 @@ def keep_document(state: SpaceState, log: Log, reason: str) -> Actions:
     # In one commit, or a crash could leave the base without the records that show it to be another history.
     # The document reads its blocks until it is replaced.
     of_blocks = (records.BLOCKS, records.DELTAS, records.SPARE)
-    spare = (*records.REJECTED, *of_blocks, records.FORKS, records.ENDS, records.HINTS)
+    spare = (*records.REJECTED, *of_blocks, records.FORKS, records.BRANCHES, records.ENDS, records.HINTS)
     yield Write([*parts, head, *_unreported(state)], records.stream_ranges(state.name, spare=spare))
     first = log.unchecked.shared + 1 if log.unchecked else 1
     text = f"{reason}; these writes were compacted, so one entry has the former value of the space; {REMEDY}"

@@ -49,6 +49,11 @@ class Tail(NamedTuple):
         return cls(log, kept, [parse(raw) for raw in log.frames_after(state.disk, kept.seq, log.head.seq)], doubtful)
 
 
+def is_repeatable(state: SpaceState) -> bool:
+    """Whether the writes of this space may be repeated. An extension can rule that out for its own."""
+    return state.title.rpartition("/")[2] not in _NEVER_REPEATED
+
+
 def repeat(state: SpaceState, tails: Sequence[Tail], reason: str) -> Actions:
     """Move ``tails``, which are in causal order, to a new log, in which this node then continues.
 
@@ -56,22 +61,21 @@ def repeat(state: SpaceState, tails: Sequence[Tail], reason: str) -> Actions:
     """
     origin = state.new_origin()
     rebase = Rebase(_document_without(state, tails), str(origin), {tail.log.actor: tail.kept.seq for tail in tails})
-    is_repeatable = state.title.rpartition("/")[2] not in _NEVER_REPEATED
     changes: list[Change] = []
     rejected: dict[tuple[Origin, str], list[SignedFrame]] = {}  # by log and cause
     for tail in tails:
         for frame in tail.frames:
             is_doubtful = frame.last <= tail.doubtful
             for change in changes_of(frame, tail.log.actor, {}):
-                if is_doubtful or not is_repeatable:
+                if is_doubtful or not is_repeatable(state):
                     rebase.skip(change)
                 elif (repeated := rebase.repeat(change)) is not None:
                     changes += repeated
                     continue
                 # A frame has many transactions, and only this one is rejected. Its own frame is never sent.
-                alone = _sign(state, frame.origin, [change], frame.previous)
+                alone = sign(state, frame.origin, [change], frame.previous)
                 rejected.setdefault((frame.origin, MAY_BE_HELD if is_doubtful else NOT_REPEATABLE), []).append(alone)
-    frames = list(_frames(state, origin, changes))
+    frames = list(sign_all(state, origin, changes, BOTTOM.hash))
 
     former = state.own
     for tail in tails:
@@ -103,9 +107,8 @@ def _document_without(state: SpaceState, tails: Sequence[Tail]) -> Document:
     return replay.document
 
 
-def _frames(state: SpaceState, origin: Origin, changes: Sequence[Change]) -> Iterator[SignedFrame]:
-    """Sign ``changes`` as the first frames of the log ``origin``."""
-    previous = BOTTOM.hash
+def sign_all(state: SpaceState, origin: Origin, changes: Sequence[Change], previous: bytes) -> Iterator[SignedFrame]:
+    """Sign ``changes`` as the frames of the log ``origin`` that follow the one with the hash ``previous``."""
     start = 0
     while start < len(changes):
         end = start + 1
@@ -113,13 +116,13 @@ def _frames(state: SpaceState, origin: Origin, changes: Sequence[Change]) -> Ite
         while end < len(changes) and end - start < ITEMS_MAX and size + changes[end].size <= FRAME_BYTES_GOOD:
             size += changes[end].size
             end += 1
-        frame = _sign(state, origin, changes[start:end], previous)
+        frame = sign(state, origin, changes[start:end], previous)
         yield frame
         previous = frame.digest
         start = end
 
 
-def _sign(state: SpaceState, origin: Origin, changes: Sequence[Change], previous: bytes) -> SignedFrame:
+def sign(state: SpaceState, origin: Origin, changes: Sequence[Change], previous: bytes) -> SignedFrame:
     return seal(
         state.host.identity,
         state.host.mesh,

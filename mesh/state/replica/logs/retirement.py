@@ -19,7 +19,7 @@ from gossamer.mesh.base.errors import AccessDenied, BacklogFull, Closed, SpaceRe
 from gossamer.mesh.protocol.effects import Held
 from gossamer.mesh.protocol.facts import WritesRefused
 from gossamer.mesh.state.base import records
-from gossamer.mesh.state.replica.logs import own_log, rejected_writes
+from gossamer.mesh.state.replica.logs import branches, own_log, rejected_writes
 from gossamer.mesh.state.replica.model.actions import (
     Actions,
     EmitFact,
@@ -43,6 +43,8 @@ def is_beyond(state: SpaceState, log: Log, frame: SignedFrame) -> bool:
     """Whether ``frame`` lies beyond the end of its closed log, and no early frame depends on it."""
     end = state.doc.end_of(log.actor)
     if end is None or frame.last <= end or frame.last <= state.early.needed(log.actor):
+        return False
+    if log.slot.origin in state.forks.repeating:
         return False
     # The last frames of a node that has ended may be late, and cannot be handed back to it.
     return not state.host.has_ended(log.slot.origin)
@@ -97,6 +99,7 @@ def close(state: SpaceState, logs: Sequence[Log]) -> None:
 
 def clean_up(state: SpaceState) -> Actions:
     """Close this node's former logs, and collect garbage, over many turns of the event loop."""
+    yield from branches.clean_up(state)
     state.admission.begin_collecting()
     try:
         if state.host.restore is None or state.host.restore.has_former_writes:
@@ -124,6 +127,7 @@ def clean_up_as_reader(state: SpaceState) -> Actions:
     It truncates them, unless its own entries may depend on the excess. In that case it writes a change that does depend
     on it, which makes the writers raise the ends.
     """
+    yield from branches.clean_up(state)
     logs = [state.log(Origin.parse(actor)) for actor in state.doc.overtaken]
     if logs and state.own.head.seq:
         with contextlib.suppress(AccessDenied, BacklogFull, Closed, SpaceReadOnly):

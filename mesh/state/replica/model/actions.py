@@ -119,6 +119,10 @@ class FailConfirms(NamedTuple):
     """Make ``confirm`` raise, because writes of this node were rejected."""
 
 
+class RestartConfirms(NamedTuple):
+    """Make the waiting calls of ``confirm`` begin again, because writes of this node have moved to another log."""
+
+
 class FailFlushes(NamedTuple):
     """Fail every waiting ``flush`` with ``error``."""
 
@@ -228,6 +232,7 @@ Action: TypeAlias = (
     | SaveWithRetry
     | SaveAhead
     | FailConfirms
+    | RestartConfirms
     | FailFlushes
     | Reindex
 )

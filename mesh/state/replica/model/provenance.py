@@ -69,8 +69,14 @@ class Provenance:
         self._has_unsent = True
         return [(records.UNSENT, self._key, self.shared.to_bytes(records.SEQ_BYTES))]
 
-    def on_send(self) -> list[KeyRange]:
-        """Return the records to remove when a frame goes to a peer."""
+    def is_unsent(self, seq: int) -> bool:
+        """Whether no frame from ``seq`` on has gone to a peer."""
+        return not self._has_sent and seq > self.shared
+
+    def on_send(self, last: int) -> list[KeyRange]:
+        """Return the records to remove when the frame that ends at ``last`` goes to a peer."""
+        if last <= self.shared:
+            return []
         deletes = [self._key_range(records.UNSENT)] if self._has_unsent else []
         self._has_unsent = False
         self._has_sent = True
