@@ -15,6 +15,8 @@ claimant needs a majority, and a holder half. Those sets overlap, so of two exch
    claimant has seen the removal, or the holder has seen the result.
 5. A holder that names other grantors also needs the former ones, until one exchange has succeeded. So a claimant that
    asks those either finds the new names and starts again, or has its mark seen.
+6. Rights that a holder transfers stay in escrow until the receiver has made an exchange with the holder's grantors, and
+   no claim is open. So either the claimant has seen the transfer, or the receiver has seen the result.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ from contextlib import suppress
 
 from gossamer.mesh.base.errors import MeshError
 from gossamer.mesh.core.extension import Context
-from gossamer.mesh.extensions.quotas.ledger import Ledger, covers
+from gossamer.mesh.extensions.quotas.ledger import Escrow, Ledger, covers
 from gossamer.mesh.extensions.quotas.names import EXCHANGE, node_of
 from gossamer.transport.identity import NodeId
 from gossamer.transport.upkeep import Upkeep
@@ -108,6 +110,50 @@ async def exchange(
     raise TimeoutError
 
 
+def has_open_claims(context: Context, ledger: Ledger) -> bool:
+    return not all(context.members.is_retired(node_of(actor)) for actor in ledger.claimants)
+
+
+class EscrowRelease:
+    """The receiver's side of transfers from leased shares, for the quota ``key``."""
+
+    def __init__(self, context: Context, ledger: Ledger, key: str) -> None:
+        self._context = context
+        self._ledger = ledger
+        self._key = key
+        self._running: set[str] = set()  # the ids of the transfers for which a task exists
+
+    def start(self) -> None:
+        """Begin to free the rights that this node has in escrow."""
+        for id, escrow in self._ledger.escrows.items():
+            if escrow.actor == self._ledger.space.actor and id not in self._running:
+                self._running.add(id)
+                self._context.spawn(self._release(id, escrow), "transfer of a quota")
+
+    async def _release(self, id: str, escrow: Escrow) -> None:
+        ledger = self._ledger
+        grantors = frozenset(map(NodeId, escrow.grantors))
+
+        def is_waiting() -> bool:
+            return id in ledger.escrows and escrow.actor == ledger.space.actor
+
+        is_accepted = False
+        try:
+            while is_waiting():
+                with suppress(TimeoutError, MeshError):
+                    if not is_accepted:
+                        ledger.accept(id)
+                        is_accepted = True
+                    await exchange(self._context, ledger, self._key, [grantors], is_half)
+                    if is_waiting() and not has_open_claims(self._context, ledger):
+                        ledger.end_escrow(id)
+                        return
+                with Upkeep():
+                    await asyncio.sleep(RETRY_S)
+        finally:
+            self._running.discard(id)
+
+
 class ShareLease:
     """The holder's side, for the quota ``key``. On a node with a disk it never ends."""
 
@@ -129,6 +175,11 @@ class ShareLease:
     def applies(self) -> bool:
         """Whether other members may reclaim this node's share."""
         return any(unretired(self._context, group) for group in self._named)
+
+    @property
+    def grantors(self) -> frozenset[NodeId]:
+        """The members that have to know of a transfer. After a renewal, a claimant can rely on no others."""
+        return unretired(self._context, self._named[-1]) if self._named else frozenset()
 
     @property
     def missed_grantors(self) -> list[NodeId]:
@@ -209,7 +260,7 @@ class ShareLease:
         if ledger.marks_of(ledger.space.actor) or removals != self._removals:
             return False
         if removals != self._settled_removals:
-            if not all(self._context.members.is_retired(node_of(actor)) for actor in ledger.claimants):
+            if has_open_claims(self._context, ledger):
                 return False
             self._settled_removals = removals
         if self._named is named:

@@ -19,6 +19,7 @@ right again whatever happened concurrently.
     reserved   id -> a ``Reservation``
     expired    set: the ids of reservations whose units may be reclaimed
     marks      set: "ACTOR ID" for each grantor that waits for the lease of that actor to end (``lease.py``)
+    escrow     id -> an ``Escrow``
     claims     actor -> whether it is reclaiming now (``reclaim.py``)
     used       actor -> counter: rights of a rate limit that it was handed, and that were used in the current period
 
@@ -32,7 +33,7 @@ Nodes that give back the same units at once make ``taken`` negative. That is rec
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
@@ -56,6 +57,14 @@ class Reservation(NamedTuple):
     actor: str
     units: int
     ttl_s: float
+
+
+class Escrow(NamedTuple):
+    """Rights that ``actor`` has received from a leased share, and may not use until its ``grantors`` know that."""
+
+    actor: str
+    units: int
+    grantors: list[bytes]
 
 
 class Ledger:
@@ -112,7 +121,8 @@ class Ledger:
         actor = self.space.actor
         if actor in entries.get("abandoned", ()):
             return 0
-        return max(0, rights - int(entries.get("used", {}).get(actor, 0)) + min(0, self._balance(entries)))
+        withheld = int(entries.get("used", {}).get(actor, 0)) + self.in_escrow
+        return max(0, rights - withheld + min(0, self._balance(entries)))
 
     @property
     def is_withheld(self) -> bool:
@@ -243,6 +253,27 @@ class Ledger:
             for mark in marks:
                 self._map.set("marks").discard(mark)
 
+    @property
+    def escrows(self) -> dict[str, Escrow]:
+        """The transfers to any node that wait for grantors, by id."""
+        return {id: Escrow(*fields) for id, fields in self._read().get("escrow", {}).items()}
+
+    @property
+    def in_escrow(self) -> int:
+        """The rights of this node that wait for grantors."""
+        return sum(escrow.units for escrow in self.escrows.values() if escrow.actor == self.space.actor)
+
+    def accept(self, id: str) -> None:
+        """Write something after the transfer ``id``, so that a member with this node's writes has that too."""
+        self._map.map("escrow")[id] = list(self.escrows[id])
+
+    def end_escrow(self, id: str) -> None:
+        """Free the units of a transfer to this node, and repay those that were reclaimed without knowing of it."""
+        units = self.escrows[id].units
+        with self.space.transaction():
+            del self._map.map("escrow")[id]
+            self._repay(min(units, self.counter.rights, -self.balance))
+
     # -- abandoned rights --------------------------------------------------------------------------------------------
 
     def abandon(self, actors: Iterable[str], *, revoke: bool) -> None:
@@ -338,9 +369,16 @@ class Ledger:
 
     # -- hand-over ---------------------------------------------------------------------------------------------------
 
-    def transfer(self, units: int, used: int, to: str) -> None:
-        """Move rights to the actor ``to``, which has to count ``used`` of them as used for one period."""
+    def transfer(self, units: int, used: int, to: str, grantors: Collection[NodeId] = ()) -> None:
+        """Move rights to the actor ``to``, which has to count ``used`` of them as used for one period.
+
+        With ``grantors``, they stay in escrow until those know of the transfer.
+        """
+        actor = self.space.actor
+        id = f"{actor} {self.space.clock.get(actor, 0)}"
         with self.space.transaction():
+            if grantors:
+                self._map.map("escrow")[id] = list(Escrow(to, units, sorted(map(bytes, grantors))))
             self.counter.transfer(units, to=to)
             if used:
                 self._map.map("used").counter(to).increment(used)

@@ -30,7 +30,7 @@ from gossamer.mesh.core.node import CoreNode
 from gossamer.mesh.extensions.agents.errors import QuotaExceeded
 from gossamer.mesh.extensions.agents.waiting import without_slot
 from gossamer.mesh.extensions.quotas.events import QuotaOverdrawn, QuotaRevoked
-from gossamer.mesh.extensions.quotas.lease import EXCHANGE_S, ShareLease
+from gossamer.mesh.extensions.quotas.lease import EXCHANGE_S, EscrowRelease, ShareLease
 from gossamer.mesh.extensions.quotas.ledger import UNITS_MAX, Ledger, covers
 from gossamer.mesh.extensions.quotas.names import INHERIT, LEDGERS, RELEASE, SHARE, SPACE, keys_in, node_of, period_of
 from gossamer.mesh.extensions.quotas.reclaim import Reclaimer
@@ -76,6 +76,7 @@ class Quota:
         self._context = quotas.context
         self.ledger = Ledger(quotas.space, key)
         self.lease = ShareLease(quotas.context, self.ledger, key)
+        self._escrow_release = EscrowRelease(quotas.context, self.ledger, key)
         self.reclaimer = Reclaimer(quotas.node, quotas.context, key, self.ledger, self._count_as_used)
         self._usage = Usage(FOREVER_NS if per is None else int(per * SECOND))
         self._reservations = Reservations(quotas.context, self.ledger, self._usage, lambda: quotas.is_closed)
@@ -367,7 +368,7 @@ class Quota:
             return 0
         units = self._waiters.share(actor, wanted, self.free, self._context.clock())
         if units:
-            self.ledger.counter.transfer(units, to=actor)
+            self.ledger.transfer(units, 0, actor, self.lease.grantors)
         return units
 
     async def may_transfer(self) -> bool:
@@ -376,13 +377,13 @@ class Quota:
 
     @property
     def movable(self) -> int:
-        """The rights that a hand-over can move: all but those of running ``hold()`` blocks."""
-        return max(0, self.ledger.counter.rights - self._usage.held)
+        """The rights that a hand-over can move: all but those in escrow or of running ``hold()`` blocks."""
+        return max(0, self.ledger.counter.rights - self.ledger.in_escrow - self._usage.held)
 
     def release(self, heir: str) -> None:
         """Transfer the movable rights to the actor ``heir``, which counts those that are not free as used."""
         if units := min(self.movable, UNITS_MAX):
-            self.ledger.transfer(units, 0 if self.per is None else max(0, units - self.free), heir)
+            self.ledger.transfer(units, 0 if self.per is None else max(0, units - self.free), heir, self.lease.grantors)
 
     # -- keeping the accounts ----------------------------------------------------------------------------------------
 
@@ -395,6 +396,7 @@ class Quota:
             self.ledger.record_excess()
             self._count_as_used(self.ledger.take_used())
             self._settle_own_actors()
+            self._escrow_release.start()
             if self.ledger.outdated_charges:
                 self.ledger.charge(self._quotas.space.rejected_writes())
             self._settle_overdraft()
@@ -441,7 +443,10 @@ class Quota:
 
     def _repay_overdraft(self) -> None:
         before = self._overdraft
-        self._overdraft = max(0, -self.ledger.balance)
+        # Rights in escrow are not in use, and their receiver repays them.
+        holders = self.ledger.holders
+        unused = sum(escrow.units for escrow in self.ledger.escrows.values() if escrow.actor in holders)
+        self._overdraft = max(0, -self.ledger.balance - unused)
         if self._overdraft > before:
             self._context.emit(QuotaOverdrawn(self.key, self._overdraft))
         if units := min(self._overdraft, self._usage.free(self.ledger.counter.rights, self._now())):

@@ -94,6 +94,35 @@ def use_up(world: World, host: SimNode) -> int:
     raise AssertionError("there is no limit")
 
 
+@pytest.mark.parametrize("giver_ends", [False, True])
+@pytest.mark.parametrize("has_disk", [False, True])
+def test_a_partition_just_after_a_transfer_spends_no_unit_twice(world: World, has_disk: bool, giver_ends: bool) -> None:
+    servers, worker = worker_with_all_units(world, 2 if has_disk else 1)
+    (receiver,) = world.spawn(1) if has_disk else world.spawn(1, data=None)
+    world.run_for(30.0)
+    events = events_of(*servers, receiver)
+    used = 0
+
+    async def take() -> None:
+        nonlocal used
+        with suppress(QuotaExceeded):
+            await quota(receiver).take(UNITS // 2)
+            used += UNITS // 2
+
+    taking = world.start_in(receiver, take())
+    while quota(worker).ledger.counter.rights == UNITS:
+        world.run_for(0.00005)
+    with world.partition(servers, [worker, receiver]):
+        world.run_until(taking.done, within=100.0)
+        if giver_ends:
+            worker.kill()
+        world.run_for(100.0)
+        used += use_up(world, servers[0])
+    world.run_for(100.0)
+    assert used + use_up(world, receiver) == UNITS
+    assert not [event for event in events if event.name == "quota.overdrawn"]
+
+
 def test_units_are_not_spent_twice_while_the_only_server_is_stopped(world: World) -> None:
     (server,), worker = worker_with_all_units(world, 1)
     server.stop()
