@@ -21,6 +21,7 @@ from gossamer.crdt.export.encoder import encode
 from gossamer.crdt.export.restore import Restore
 from gossamer.crdt.export.writes import Steps
 from gossamer.mesh.control.check_requests import require_whole
+from gossamer.mesh.control.imports import Imports
 from gossamer.mesh.control.node_requests import Process
 from gossamer.mesh.control.session import PART_BYTES
 from gossamer.mesh.control.state_requests import Level, OnDisks, SpaceQuery, confirm_write
@@ -123,6 +124,7 @@ class _Import:
         self._export = Export()
         self._name = request.space
         self._size = 0  # the size of the file
+        self._restore: Restore | None = None  # once it writes
 
     async def check(self, parts: AsyncIterator[bytes]) -> Answers:
         context = self._context
@@ -152,22 +154,31 @@ class _Import:
         yield self._result(restore)
 
     async def _write(self) -> Answers:
-        """Like ``Space.restore``, but it waits for the disk between turns, while the node serves its peers."""
+        async for _ in Imports.of(self._node).run(self._write_whole, lambda: "the import was ended early; repeat it"):
+            if self._restore is not None:
+                yield _report("writing", self._restore.done, self._restore.total)
+        assert self._restore is not None
+        yield _report("writing", self._restore.done, self._restore.total)
+        yield self._result(self._restore)
+
+    async def _write_whole(self) -> None:
+        """Like ``Space.restore``, but in one commit, and in turns between which the node serves its peers."""
         async with self._node._borrow(self._name) as space:
             # Counts and elements that arrived later would be added to the restored ones.
             await space.ready()
             space._begin_restore(self._export, self._size)
-            restore = Restore(space._doc, self._export)
-            steps = restore.steps()
+            self._restore = Restore(space._doc, self._export)
+            steps = self._restore.steps()
             is_done = False
-            while not is_done:
-                with space._client_write(), space._doc.bulk():
-                    is_done = _take_turn(steps, self._context.clock)
-                await asyncio.sleep(0)  # there is nothing to flush if these records were unchanged
-                await space.flush()
-                yield _report("writing", restore.done, restore.total)
+            with space._replica.writer.one_commit() as commit:
+                while not is_done:
+                    with commit.writing(), space._client_write(), space._doc.bulk():
+                        is_done = _take_turn(steps, self._context.clock)
+                    await asyncio.sleep(0)
+                    if commit.is_over:
+                        await space.flush()
+            await space.flush()
             await confirm_write(space, self._request.confirm, self._request.timeout)
-        yield self._result(restore)
 
     @asynccontextmanager
     async def _copy(self) -> AsyncIterator[Document]:

@@ -14,9 +14,10 @@ from typing import Any
 
 import pytest
 
-from gossamer import Node, NodeConfig, StateConfig
-from gossamer.crdt import Document, Restored
+from gossamer import Node, NodeConfig, StateConfig, create_backup, restore_backup
+from gossamer.crdt import Document, InvalidValue, Restored
 from gossamer.mesh.cli.__main__ import run
+from gossamer.mesh.control.export_requests import ImportFile
 from gossamer.mesh.control.server import ControlServer
 from gossamer.mesh.trust.statements import Privacy
 from tests.lan.lan import NEVER_S
@@ -101,6 +102,47 @@ async def test_a_large_space_is_imported_and_exported(capsys: Capture) -> None:
         assert await gossamer("export") == 0
     assert await gossamer("export") == 0
     assert capsys.readouterr().out.splitlines() == text.splitlines() * 2
+
+
+@pytest.mark.parametrize("victim", ["command", "node", "write"])
+async def test_an_import_that_is_ended_midway_leaves_the_old_or_the_new_contents(
+    victim: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("gossamer.mesh.control.export_requests.TURN_S", 0)  # it pauses after each step
+    old, new = ({f"{word} {number}": number for number in range(40)} for word in ("old", "new"))
+    text = export_of_main(Document.from_value(new, actor="a"))
+
+    async def parts() -> AsyncIterator[bytes]:
+        yield text.encode()
+
+    async def send(node: Node) -> None:
+        async for _ in ImportFile(space="main").answers(node, parts()):
+            pass
+
+    def fail(*_: object) -> bool:
+        raise InvalidValue("refused")
+
+    async with serving() as node, asyncio.timeout(NEVER_S):
+        space = node.space()
+        for key, number in old.items():
+            space.register(key).set(number)
+        await space.flush()
+        command = asyncio.create_task(send(node))
+        while len(space.value.keys() ^ old.keys()) < 20:  # noqa: ASYNC110
+            await asyncio.sleep(0)
+        assert space.value != new
+        if victim == "command":
+            command.cancel()
+        elif victim == "node":  # what a kill would leave
+            await node.store("any").update({})
+            create_backup(tmp_path / "killed", "data")
+        else:
+            monkeypatch.setattr("gossamer.mesh.control.export_requests._take_turn", fail)
+        await asyncio.gather(command, return_exceptions=True)
+    if victim == "node":
+        restore_backup(tmp_path / "killed", "left")
+    async with Node(data="left" if victim == "node" else "data", **LOCAL) as node:
+        assert node.space().value == (new if victim == "command" else old)
 
 
 def test_a_blocking_space_restores_more_than_its_backlog() -> None:
@@ -272,12 +314,13 @@ async def test_an_import_names_the_nested_entries_that_it_deletes(capsys: Captur
 
 async def test_a_terminal_gets_the_progress_of_each_stage(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("gossamer.mesh.control.export_requests.TURN_S", 0)  # it reports after each step
+    monkeypatch.setattr("gossamer.mesh.control.imports.REPORT_INTERVAL_S", 0)
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)
     save(text := export_of_main(Document.from_value({"rows": {"a": 1, "b": 2}}, actor="a")))
     async with serving():
         assert await gossamer("import", "shop.json") == await gossamer("import", "shop.json", "--dry-run") == 0
         shown = capsys.readouterr().err
-        for line in ("sending: 100% of", "checking: ", "writing: 50% of 2 entries", "comparing: ", "dry run: "):
+        for line in ("sending: 100% of", "checking: ", "writing: 100% of 2 entries", "comparing: ", "dry run: "):
             assert line in shown
         assert await gossamer("export") == 0
     assert await gossamer("export") == 0

@@ -38,6 +38,7 @@ from gossamer.mesh.state.replica.model.log import Log
 from gossamer.mesh.state.replica.model.owner import ReplicaOwner
 from gossamer.mesh.state.replica.model.state import SpaceState
 from gossamer.mesh.state.replica.writing.commit_gate import CommitGate
+from gossamer.mesh.state.replica.writing.held_commit import HeldCommit
 from gossamer.mesh.state.replica.writing.signer import FrameBatcher
 from gossamer.mesh.state.replica.writing.undone import UndoneWrites
 from gossamer.mesh.trust.statements import is_own_space
@@ -67,6 +68,7 @@ class LogWriter:
         "_deferred",
         "_flushes",
         "_has_only_deletes",
+        "_held",
         "_kept",
         "_over",
         "_owner",
@@ -95,6 +97,7 @@ class LogWriter:
         self._flushes: deque[tuple[int, asyncio.Future[None]]] = deque()  # with the sequence number that each awaits
         self._deferred: dict[object, Callable[[], None]] = {}  # calls that wait for the end of the open transaction
         self._kept: Log | None = None  # the log whose id ``keep_name`` has stored or queued
+        self._held: HeldCommit | None = None
         self._bundling: Timer | None = None
         self._unflushed_bytes = 0
         self._has_only_deletes = False  # among the writes that are not on disk yet
@@ -118,6 +121,8 @@ class LogWriter:
 
     def add(self, change: Change) -> None:
         """Queue a local change for signing. The document has applied it already."""
+        if self._held is not None and not self._held.is_writing and any(op.shows for op in change.ops):
+            self._release_held()  # another writer may wait for this change, or commit other records with it
         self._batcher.add(change.item(), change.seq, change.count, change.hlc)
         if self.gate.is_client_writing:
             self.gate.add(change.last)
@@ -255,13 +260,53 @@ class LogWriter:
         if log.unchecked:
             puts += log.unchecked.on_write()
         self._state.grow(log, frame)
-        self._store(puts, partial(self._on_own_saved, log, frame))
+        if self._held is None:
+            self._store(puts, partial(self._on_own_saved, log, frame))
+        else:
+            self._held.add(puts, partial(self._on_own_saved, log, frame))
+            if self._held.is_full:
+                self._release_held()
         may_be_many = first == 1 or len(self._state.logs) > CAUSES_FEW  # all may write for the first time at once
         if may_be_many and self._bundling is None:
             self._bundling = services.env.call_at(services.env.mono() + BUNDLE_AFTER_NS, self._bundle)
 
+    @contextlib.contextmanager
+    def one_commit(self) -> Iterator[HeldCommit]:
+        """Store the writes of this block in one commit at its end, or undo them if it raises.
+
+        That ends early if they are too large, or if another writer uses the space: see ``HeldCommit.is_over``.
+        """
+        self.seal()
+        self._release_held()
+        room = self._services.write_limits().spare // 4  # a commit needs its size twice, and a compaction follows
+        held = HeldCommit(min(self._services.config.backlog_bytes_max // 2, room))
+        self._held = held
+        log = self.own
+        try:
+            yield held
+        except BaseException:
+            if not held.is_over and not self.is_closed and (self.own.unsaved or self._batcher.items):
+                self._perform(take_back(self._state, "an import has failed", "an import was undone"))
+            raise
+        else:
+            if self.own is not log:
+                raise SpaceReadOnly(self._state.title, "some of these writes were undone; repeat them")
+            self.seal()
+        finally:
+            if not held.is_over:
+                self._release_held()
+
+    def _release_held(self) -> None:
+        held = self._held
+        self._held = None
+        if held is not None:
+            puts, saved = held.end()
+            if puts:
+                self._store(puts, saved)
+
     def save_frames(self, log: Log, puts: Sequence[Put], deletes: Sequence[KeyRange]) -> None:
         """See ``SaveOwnFrames``."""
+        self._release_held()
         frames = [*log.unsaved.values()]
         stored = [(records.FRAMES, records.key_of(log.key, frame.last), frame.raw) for frame in frames]
         # The numbers of the waiting flushes refer to a log that ends. They stay in the queue, so that they can fail.
@@ -336,6 +381,9 @@ class LogWriter:
 
     def discard(self) -> None:
         self._batcher.take()
+        if self._held is not None:
+            self._held.end()
+            self._held = None
 
     def defer(self, key: object, act: Callable[[], None]) -> None:
         """Call ``act`` at the end of the open transaction. It replaces an earlier call with the same ``key``."""
@@ -360,8 +408,11 @@ class LogWriter:
             self._admission.clear_fault()
 
     def close(self) -> None:
-        """Sign the pending changes, and accept no more writes."""
+        """Sign the pending changes, and accept no more writes. A series that has not ended is not stored."""
         self.seal()
+        if self._held is not None:
+            self.discard()
+            self.fail_flushes(Closed(f"space {self._state.title!r}"))
         self._stop()
         self.end_flushes()
 
@@ -373,7 +424,7 @@ class LogWriter:
 
     def end(self, over: SpaceDropped | Closed) -> None:
         """Discard the pending changes of a space that was dropped or closed, and accept no more writes."""
-        self._batcher.take()
+        self.discard()
         self._over = over
         self._stop()
         self.fail_flushes(over)
