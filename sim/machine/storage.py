@@ -37,7 +37,7 @@ class Fate(Enum):
 
     LOST = "lost"
     KEPT = "kept"  # it reached the disk, but the writer was not notified
-    TORN = "torn"  # one record fails its checksum: ``scan`` skips it, and ``damaged`` lists it
+    TORN = "torn"  # it is rolled back, or with ``tears_records`` one record fails its checksum
 
 
 class Table:
@@ -102,6 +102,7 @@ class Disk:
         self.capacity: int | None = None  # in bytes. A scenario may set it, and nodes then see a volume of that size
         self.foreign_bytes = 0  # what other programs use of that volume
         self.commits = 0
+        self.tears_records = False
         self.keys: dict[str, bytes] = {}  # key files, by directory: written once, so never torn
 
     def size(self) -> int:
@@ -156,7 +157,7 @@ class Disk:
             return
         elif self.fate is Fate.TORN:
             torn_index = self._rng.randrange(len(puts)) if puts else -1
-            if _is_rolled_back(storage, puts, deletes):
+            if not self.tears_records or _is_rolled_back(storage, puts, deletes):
                 return
         self._check_space(storage, puts, deletes)
         undo: Undo = []
