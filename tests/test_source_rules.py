@@ -84,7 +84,7 @@ CORES = (
     "mesh/state/base/visitors.py", "mesh/state/disk/lost_data.py", "mesh/state/disk/write_limits.py",
     *(f"mesh/state/replica/{each}/*" for each in ("model", "compaction", "repair", "joining")),
     *(f"mesh/state/replica/logs/{each}.py" for each in ("forks", "backup", "own_log", "retirement", "rejected_writes")),
-    "mesh/state/replica/logs/repetition.py",
+    "mesh/state/replica/logs/repetition.py", "mesh/state/replica/logs/branches.py",
     "mesh/core/diagnosis.py", "mesh/cli/output/values.py", "mesh/base/escaping.py", "mesh/base/error_texts.py",
     "mesh/base/retry_hints.py", "mesh/base/own_code.py",
 )  # fmt: skip

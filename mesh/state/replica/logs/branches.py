@@ -19,7 +19,6 @@ from gossamer.crdt import Change, CrdtError, LogClosed
 from gossamer.crdt.engine.rebase import Rebase
 from gossamer.mesh.base.errors import MeshError
 from gossamer.mesh.state.base import records
-from gossamer.mesh.state.base.rights import GRANT_BYTES
 from gossamer.mesh.state.replica.logs import rejected_writes, repetition
 from gossamer.mesh.state.replica.model.actions import (
     Actions,
@@ -39,6 +38,7 @@ from gossamer.transport.base import SECOND, Put, StorageFault
 from gossamer.transport.frame import SignedFrame
 from gossamer.transport.identity import LOG_BYTES, Origin
 
+PREFIX_BYTES = 4  # this much of a log's id names the right under which it is written (``rights.py``)
 RECEIVED_BYTES_MAX = 64 << 20  # for one space; they are in memory too. Further frames stay with their sender
 GATHER_NS = SECOND // 10  # frames arrive in a stream, and a branch is converted from its beginning each time
 PAUSE_NS_MAX = 5 * SECOND  # between attempts to repeat a branch whose dependencies are missing
@@ -53,8 +53,7 @@ class Branch(NamedTuple):
 
     @classmethod
     def at(cls, frame: SignedFrame) -> Branch:
-        # The beginning of a log's id names the right under which it is written.
-        log = (frame.origin.log[:GRANT_BYTES] + frame.digest)[:LOG_BYTES]
+        log = (frame.origin.log[:PREFIX_BYTES] + frame.digest)[:LOG_BYTES]
         return cls(Origin.of(frame.origin.node, log), [frame])
 
     @property
