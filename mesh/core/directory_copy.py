@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 
 from gossamer.mesh.base.loggers import escaping_logger
-from gossamer.mesh.core.stopped_node import connect_read_only, stored_name, verify_space
+from gossamer.mesh.core.stopped_node import connect_read_only, stored_lineage, stored_name, verify_space
 from gossamer.mesh.state.base import records
 from gossamer.mesh.state.disk import data_format, lost_data
 from gossamer.mesh.state.disk.broken_files import is_broken, is_whole
@@ -158,6 +158,9 @@ class DirectoryCopy:
 
     def node_name(self) -> str:
         return stored_name(self._folder)
+
+    def lineage(self) -> str:
+        return stored_lineage(self._folder)
 
     def node_id(self) -> str:
         try:

@@ -294,7 +294,7 @@ async def _read(context: Context, id: NodeId) -> AsyncGenerator[Any, None]:
         async with aclosing(items):
             files = msgspec.convert(await _next(items, COPY_S), list[tuple[str, int]])
             report = await report_of(context, id) or Report()
-            member = BackupMember(name, str(id), dict(files), report.damaged_records)
+            member = BackupMember(name, str(id), dict(files), report.damaged_records, report.lineage)
             if not is_valid(member):
                 raise BackupError("the member has files unknown to this version, so use a node of its version")
             yield member

@@ -41,6 +41,7 @@ class Report(msgspec.Struct, frozen=True):
     key_copies: list[KeyCopy] = []
     damaged_records: int = 0
     positions: dict[str, tuple[Position, ...]] = {}
+    lineage: str = ""  # of that copy
 
 
 class BackupExtension(Extension):
@@ -60,6 +61,7 @@ class BackupExtension(Extension):
         self._departures: Departures | None = None
         self._key_copies: KeyCopies | None = None
         self._damaged_records = 0
+        self._lineage = ""
         self._has_handed_over = False
         if self._directory is not None:
             context.disk.remove_stale_copies()
@@ -91,7 +93,7 @@ class BackupExtension(Extension):
         key_copies = [] if self._key_copies is None else self._key_copies.all()
         positions = {} if self._departures is None else self._departures.positions()
         departures = {str(id): verdict for id, verdict in verdicts.items()}
-        return Report(departures, key_copies, self._damaged_records, positions)
+        return Report(departures, key_copies, self._damaged_records, positions, self._lineage)
 
     async def _serve_report(self, request: Request[None]) -> Any:
         return msgspec.to_builtins(self.report())
@@ -135,8 +137,9 @@ class BackupExtension(Extension):
         finally:
             lock.release()
 
-    def _on_checked(self, damaged_records: int) -> None:
+    def _on_checked(self, damaged_records: int, lineage: str) -> None:
         self._damaged_records = damaged_records
+        self._lineage = lineage
 
     async def _serve(self, request: Request[None]) -> AsyncGenerator[Any, None]:
         """Stream this node's data to another member. A string item is an error message."""

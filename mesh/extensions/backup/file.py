@@ -25,6 +25,7 @@ from typing import IO, TypeAlias, cast
 import msgspec
 
 from gossamer.mesh.base.errors import BackupError
+from gossamer.mesh.base.lineage import continues
 from gossamer.mesh.base.loggers import escaping_logger
 from gossamer.mesh.base.version import own_version
 from gossamer.mesh.core.directory_copy import FILES, REQUIRED_FILES, is_data_directory
@@ -57,7 +58,8 @@ class BackupMember(msgspec.Struct, frozen=True):
     """One node in a backup. ``files`` has the size of each file in bytes.
 
     ``damaged_records`` were already damaged on the node's disk. A restore has all others. Each may
-    stand for many records of a table.
+    stand for many records of a table. ``lineage`` is an opaque text, by which a later backup notices that the node has
+    lost its database, or was put back to an earlier day.
 
     Before format 4, a data directory does not record the name of its node, so ``name`` may be that of the directory.
     """
@@ -66,6 +68,7 @@ class BackupMember(msgspec.Struct, frozen=True):
     id: str
     files: dict[str, int]
     damaged_records: int = 0
+    lineage: str = ""
 
     @property
     def size(self) -> int:
@@ -257,7 +260,7 @@ class BackupWriter:
         elif lacking := _lacking_members(earlier, self._backup):
             kept = self._set_aside(path, earlier)
             log.warning(
-                "this backup lacks members of the one before it, or data that they have lost to a damaged disk: %s. "
+                "this backup lacks members of the one before it, or data that they have lost since: %s. "
                 "That one is now %s. Delete it once you no longer need their data",
                 ", ".join(member.name for member in lacking),
                 kept,
@@ -402,11 +405,15 @@ def _refuse_foreign(path: Path) -> None:
 
 
 def _lacking_members(backup: Backup, *others: Backup) -> list[BackupMember]:
-    """Return the members of ``backup`` that none of the ``others`` has, or has only with a new loss of data."""
+    """Return the members of ``backup`` that may have data which none of the ``others`` has."""
     copies = [member for other in others for member in other.members]
-    present = {member.id for member in copies}
-    undamaged = {member.id for member in copies if not member.damaged_records}
-    return [member for member in backup.members if member.id not in (present if member.damaged_records else undamaged)]
+    return [member for member in backup.members if not any(_succeeds(copy, member) for copy in copies)]
+
+
+def _succeeds(later: BackupMember, earlier: BackupMember) -> bool:
+    """Whether ``later`` is a copy of the same database as ``earlier``, without a new loss of data."""
+    has_new_damage = later.damaged_records and not earlier.damaged_records
+    return later.id == earlier.id and not has_new_damage and continues(later.lineage, earlier.lineage)
 
 
 def _entries(backup: Backup) -> dict[str, int]:

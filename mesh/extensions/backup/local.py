@@ -79,7 +79,8 @@ def back_up_directories(
             if encrypt_to is not None:
                 scratch = _scratch_for_plain_copy(directories[name], copy.size)
             files = copy.take(scratch, Stage(progress, f"copying {name}", copy.size).advance)
-            members.append(BackupMember(copy.node_name() or name, copy.node_id(), files, copy.damaged_records))
+            own_name = copy.node_name() or name
+            members.append(BackupMember(own_name, copy.node_id(), files, copy.damaged_records, copy.lineage()))
         if len({member.id for member in members}) < len(members):
             raise BackupError(f"some of {', '.join(copies)} are copies of one node. Give one data directory")
         backup = Backup(created, tuple(members))

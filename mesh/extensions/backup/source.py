@@ -17,8 +17,10 @@ from gossamer.mesh.extensions.connections.worker import Worker
 ITEM_BYTES = 64 << 10  # several fit into the window of a stream
 
 
-async def read_directory(directory: Path, on_checked: Callable[[int], object]) -> AsyncGenerator[Any, None]:
-    """The name and size of each file, and then their blocks. ``on_checked`` first gets the number of damaged records.
+async def read_directory(directory: Path, on_checked: Callable[[int, str], object]) -> AsyncGenerator[Any, None]:
+    """The name and size of each file, and then their blocks.
+
+    ``on_checked`` first gets the number of damaged records, and the lineage of the database.
 
     It makes a copy first, because SQLite's log grows while a snapshot is open, and the reader may be slow.
     """
@@ -37,7 +39,7 @@ async def read_directory(directory: Path, on_checked: Callable[[int], object]) -
     try:
         with explained(f"copy {directory}"):
             files = await worker.run(take)
-            on_checked(copy.damaged_records)
+            on_checked(copy.damaged_records, await worker.run(copy.lineage))
             yield files
             blocks = copy.blocks(BLOCK_BYTES)
             while block := await worker.run(lambda: next(blocks, b"")):

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from msgspec import Struct, msgpack
 
+from gossamer.mesh.base import lineage
 from gossamer.mesh.base.extensions import MANIFESTS
 from gossamer.transport.base import MILLISECOND, Env, Put, Records, Storage
 
@@ -48,7 +49,7 @@ def write_mark(storage: Storage, *, as_copy: bool = False) -> None:
     former = read_mark(storage)
     mark = RestoreMark(as_copy or (former is not None and former.is_copy))
     dropped = [keys for manifest in MANIFESTS for keys in manifest.dropped_at_restore]
-    storage.commit([mark.record], dropped)
+    storage.commit([mark.record], [*dropped, lineage.KEYS])  # a later backup of the original has more than this one
 
 
 def read_mark(storage: Records) -> RestoreMark | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import zipfile
 from contextlib import closing
 from pathlib import Path
@@ -10,8 +11,10 @@ from random import Random
 
 import pytest
 
-from gossamer import BackupError, create_backup, verify_backup
+from gossamer import BackupError, create_backup, restore_backup, verify_backup
+from gossamer.mesh.base.lineage import RUNS_MAX, continues, record_run
 from gossamer.mesh.extensions.backup.file import Backup, BackupMember, BackupWriter, now
+from gossamer.mesh.state.disk.memory import MemoryStorage
 from tests.mesh.extensions.backup.test_files import node_in
 
 
@@ -55,6 +58,55 @@ def test_no_later_night_destroys_the_only_copy_of_a_lost_disk(tmp_path: Path, se
         files = ids_by_file(tmp_path)
         seen |= files["file"]
         assert seen == set().union(*files.values()), night
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+@pytest.mark.parametrize("event", ["nothing", "loses its database", "is copied back", "is restored"])
+async def test_the_file_is_kept_if_its_member_has_the_same_key_but_less_data(
+    tmp_path: Path, event: str, is_running: bool
+) -> None:
+    till, file = tmp_path / "till", tmp_path / "file"
+    async with node_in(till):
+        pass
+    shutil.copytree(till, tmp_path / "copy")
+    async with node_in(till) as node:
+        await node.backup(tmp_path / "older")
+        node.counter("sales").increment(100)
+        await node.backup(file)
+    if event == "loses its database":
+        for path in till.glob("state.db*"):
+            path.unlink()
+    elif event != "nothing":
+        shutil.rmtree(till)
+        if event == "is restored":
+            restore_backup(tmp_path / "older", till)
+        else:
+            shutil.copytree(tmp_path / "copy", till)
+    for _ in range(2):
+        async with node_in(till) as node:
+            if is_running:
+                await node.backup(file, all=True)
+        if not is_running:
+            create_backup(file, till)
+
+    kept = [name for name in os.listdir(tmp_path) if name.startswith("file.")]  # noqa: PTH208
+    assert kept == ([] if event == "nothing" else ["file.previous"])
+    restore_backup(tmp_path / (kept or ["file"])[0], tmp_path / "trial", as_copy=True)
+    async with node_in(tmp_path / "trial") as node:
+        assert node.counter("sales").value == 100
+
+
+@pytest.mark.parametrize("is_upgraded", [False, True])
+def test_a_database_continues_all_its_earlier_runs(is_upgraded: bool) -> None:
+    storage, rng = MemoryStorage(), Random(1)
+    lineages = []
+    for _ in range(RUNS_MAX + 3):
+        record = record_run(storage, rng, is_upgraded=is_upgraded)
+        storage.commit([record])
+        lineages.append(record[2].decode())
+    assert all(continues(lineages[-1], earlier) for earlier in lineages)
+    assert not continues(lineages[0], lineages[1])
+    assert continues(lineages[-1], "") == is_upgraded
 
 
 def test_a_member_that_comes_and_goes_leaves_one_further_file(tmp_path: Path) -> None:
