@@ -200,6 +200,13 @@ class ContextMembers:
         known = dict.fromkeys([*self.absences(), *self.former_disks()])
         return [member for member in known if self.votes(member) and self._rights.may_keep(member)]
 
+    def last_ended_run(self, member: NodeId) -> int:
+        """Return an incarnation up to which ``member`` certainly no longer runs, or 0."""
+        if (peer := self.peers.get(member)) is not None:
+            return peer.incarnation if peer.has_ended else 0
+        record = self._table.departures.get(member)
+        return 0 if record is None else record.incarnation
+
     def former_disks(self) -> dict[NodeId, str]:
         """Return the names of the members with a disk that no longer count, and are not retired."""
         return self._quorum.former.names()

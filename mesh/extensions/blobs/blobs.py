@@ -205,7 +205,8 @@ class Blobs:
 
         Until an offline keeper learns of the delete, the nodes that reach it can still read the blob. So can a node
         that has missed the delete and has the blob in its cache, while a keeper is offline and no online member knows
-        of the delete. A later put on the other side of a network partition wins over the delete of a hash.
+        of the delete. The delete of a hash spares a reference that only offline members know of, unless it can
+        tell that they have stopped since that put.
         """
         id, token = split_reference(name_of(ref))
         self._context.rights.require(WRITE_BLOBS)
@@ -236,7 +237,9 @@ class Blobs:
                 return False
             # A member that has stopped alone, or has ``keeper=False``, may have the only copy, of an unknown epoch.
             epoch = max(epoch, self._context.now_ms())
-        deletes = Puts(released={token: epoch}) if token else Puts(deleted=epoch)
+        deletes = Puts(released={token: epoch})
+        if not token:
+            deletes = Puts(released=dict.fromkeys(known.tokens, epoch), deleted=epoch, ended=self._ended_runs())
         remaining = Puts.join([known, deletes])
         # A damaged or unfinished copy does not show its puts.
         may_be_live = bool(found.damaged) or not found.complete or ANONYMOUS in known.live
@@ -248,6 +251,11 @@ class Blobs:
         if not remaining.live:
             await self._forget(id, is_known=True)
         return was_there
+
+    def _ended_runs(self) -> dict[str, int]:
+        """Return the last run that is known to have ended, of each offline member that may have blobs."""
+        last_ended_run = self._context.members.last_ended_run
+        return {member.short: run for member in absent_writers(self._context) if (run := last_ended_run(member))}
 
     async def _send_tombstone(self, header: Header, found: Lookup, holders: list[NodeId]) -> None:
         id = header.id

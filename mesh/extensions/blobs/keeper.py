@@ -391,7 +391,7 @@ class Keeper:
         """Replace the copy with the tombstone. A copy with another put stays, and only records the delete."""
         theirs = more.header
         puts = joined(mine, theirs)
-        if mine is None and theirs.id in self._store.damaged and puts.released:
+        if mine is None and theirs.id in self._store.damaged and puts.is_partly_deleted:
             return Answer(MISSING, is_damaged=True)  # the copy here may have other puts
         if mine is None or is_tombstone(mine):
             is_ended = True

@@ -10,7 +10,7 @@ good. Each put raises its epoch. A delete leaves a tombstone with an epoch just 
 removes the copies of earlier puts, and none of a later one. A tombstone has the form of an upload that has only begun.
 It never expires, since a keeper may return with its copy after any time.
 
-A delete of one put leaves a tombstone that names it, and whose epoch ends no other put (``puts.py``).
+That holds for puts without a token. The others end only by a tombstone that names them (``puts.py``).
 
 A put that replaces a tombstone records that delete in the ``head`` of its copies. Copies from before the delete add
 nothing to them, and they become the tombstone again when they expire.
@@ -61,7 +61,7 @@ def is_tombstone(copy: Header | Version | None) -> bool:
 
 def tombstone(id: str, copies: int, deletes: Puts) -> Header:
     """The tombstone that records ``deletes``."""
-    head = Puts(released=deletes.released).write({})
+    head = Puts(released=deletes.released, ended=deletes.ended).write({})
     return Header(BLOB, id, copies, (deletes.deleted, ""), seq=1, chain=FIRST.chain, head=head, until_ms=FOREVER_MS)
 
 

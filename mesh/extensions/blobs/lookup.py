@@ -108,9 +108,10 @@ async def locate(shard: Shard, id: str, token: str = ANONYMOUS) -> Header:
             found = await Lookup.ask(shard, id, placement.online, is_needed=True)
         if (best := found.best) is not None and is_complete(best):
             return replace(best, head=found.puts.write(best.head), until_ms=found.until_ms(shard.context.now_ms()))
-        released = found.puts.released
+        deletes = found.puts
         # The deletes of other puts say nothing about this one, which an offline member may have.
-        is_known = not released or token in released or not (found.silent or absent_writers(shard.context))
+        is_named = token in deletes.released or not deletes.is_partly_deleted
+        is_known = is_named or not (found.silent or absent_writers(shard.context))
         if found.is_deleted and is_known:
             await shard.on_deleted(id)
             raise UnknownBlob(id, "it was deleted")

@@ -3,12 +3,17 @@
 Equal data is stored once, so each put adds a random token, which its reference carries. The set travels with the data.
 So a keeper removes its copy only if all puts of that very copy were deleted, and no put on an offline member is lost.
 
-    puts       token -> [the epoch of that put, for how many milliseconds it keeps the blob]
+    puts       token -> [the epoch of that put, for how many milliseconds it keeps the blob, a witness, its run]
     released   token -> the epoch of its delete, which is above that of the copies it saw
-    deleted    the epoch of the latest delete of the whole blob, which ends all puts with a lower one
+    deleted    the epoch of the latest delete of the whole blob, which ends earlier puts without a token
+    ended      witness -> its last run that had ended before such a delete
+
+A delete of the whole blob releases the tokens that it sees. Any other token may be of a later put, and an epoch cannot
+show that, since it comes from a clock. So each put names a witness: a keeper that has answered it, with the incarnation
+of that run. A delete that knows this run to have ended is certainly later than the put.
 
 Join   the union of the puts, less those that either side has deleted.
-Cost   at most ``TOKENS_MAX`` entries of each kind. Both limits can only keep data for longer, and never remove it.
+Cost   at most ``TOKENS_MAX`` entries of each kind. The limits can only keep data for longer, and never remove it.
 """
 
 from __future__ import annotations
@@ -23,12 +28,15 @@ import msgspec
 from gossamer.mesh.extensions.blobs.wire import Number
 
 ANONYMOUS = ""  # stands for all puts without a token, which only a delete of the whole blob ends
-TOKENS_MAX = 1000  # the head then has at most 60 kB, and still fits into a message beside a part
+TOKENS_MAX = 1000  # the head then has at most 80 kB, and still fits into a message beside a part
+WITNESSES_MAX = 100
 
 
 class Put(NamedTuple):
     epoch: Number
     keep_ms: Number
+    witness: str = ""  # the short id of a member
+    run: Number = 0
 
 
 @dataclass(slots=True)
@@ -38,6 +46,7 @@ class Puts:
     live: dict[str, Put] = field(default_factory=dict)
     released: dict[str, Number] = field(default_factory=dict)
     deleted: Number = 0
+    ended: dict[str, Number] = field(default_factory=dict)
 
     @classmethod
     def read(cls, head: dict[str, Any], implied: Put) -> Puts:
@@ -45,7 +54,7 @@ class Puts:
         anonymous = {ANONYMOUS: implied}
         fields = {"live": head.get("puts", anonymous), "released": head.get("released", {})}
         try:
-            return msgspec.convert({**fields, "deleted": head.get("deleted", 0)}, cls)
+            return msgspec.convert({**fields, "deleted": head.get("deleted", 0), "ended": head.get("ended", {})}, cls)
         except msgspec.ValidationError:
             return cls(anonymous)
 
@@ -56,12 +65,16 @@ class Puts:
         for puts in sets:
             for token, epoch in puts.released.items():
                 joined.released[token] = max(epoch, joined.released.get(token, 0))
+            for witness, run in puts.ended.items():
+                joined.ended[witness] = max(run, joined.ended.get(witness, 0))
         for puts in sets:
             for token, put in puts.live.items():
                 if joined.spares(token, put):
                     joined._add(token, put)
         for token in sorted(joined.live.keys() - {ANONYMOUS})[TOKENS_MAX:]:
-            joined._add(ANONYMOUS, joined.live.pop(token))
+            put = joined.live.pop(token)
+            joined._add(ANONYMOUS, Put(max(put.epoch, joined.deleted), put.keep_ms))  # no earlier delete may end it
+        joined.ended = dict(sorted(joined.ended.items())[:WITNESSES_MAX])
         newest_first = sorted(joined.released, key=lambda token: (joined.released[token], token), reverse=True)
         for token in newest_first[TOKENS_MAX:]:
             del joined.released[token]
@@ -69,18 +82,26 @@ class Puts:
 
     def _add(self, token: str, put: Put) -> None:
         known = self.live.get(token, put)
-        self.live[token] = put if known == put else Put(max(known.epoch, put.epoch), max(known.keep_ms, put.keep_ms))
+        self.live[token] = max(known, put)._replace(keep_ms=max(known.keep_ms, put.keep_ms))
 
     def spares(self, token: str, put: Put) -> bool:
         """Whether none of these deletes ends that put."""
-        return put.epoch >= self.deleted and token not in self.released
+        if token == ANONYMOUS:
+            return put.epoch >= self.deleted
+        return token not in self.released and put.run > self.ended.get(put.witness, -1)
 
     def ends(self, other: Puts) -> bool:
         """Whether these deletes end all puts of ``other``."""
         return not any(self.spares(token, put) for token, put in other.live.items())
 
     def has_deletes_beyond(self, other: Puts) -> bool:
-        return self.deleted > other.deleted or not self.released.keys() <= other.released.keys()
+        has_ended_more = any(run > other.ended.get(witness, -1) for witness, run in self.ended.items())
+        return self.deleted > other.deleted or has_ended_more or not self.released.keys() <= other.released.keys()
+
+    @property
+    def is_partly_deleted(self) -> bool:
+        """Whether the latest delete was that of one reference, and so says nothing about the others."""
+        return self.last_delete > self.deleted
 
     @property
     def last_delete(self) -> int:
@@ -101,11 +122,13 @@ class Puts:
 
     def write(self, head: dict[str, Any]) -> dict[str, Any]:
         """Return ``head`` with this set."""
-        written = {key: value for key, value in head.items() if key not in ("puts", "released", "deleted")}
+        written = {key: value for key, value in head.items() if key not in ("puts", "released", "deleted", "ended")}
         if self.tokens or self.released:
             written["puts"] = {token: [*put] for token, put in sorted(self.live.items())}
         if self.released:
             written["released"] = dict(sorted(self.released.items()))
         if self.deleted:
             written["deleted"] = self.deleted
+        if self.ended:
+            written["ended"] = dict(sorted(self.ended.items()))
         return written

@@ -80,7 +80,7 @@ class Upload:
         self._keep_ms = keep_ms
         self._token = token
         self._head = {"size": name.size, **(labels or {})}
-        # The clock only matters where this put cannot reach the tombstone of an earlier delete.
+        # The clock only matters for a put without a token that cannot reach the tombstone of an earlier delete.
         self._epoch = epoch or self._context.now_ms(), str(self._context.id)
         self._size = name.size + name.parts  # on disk: an upper bound, until it is measured
         self._is_measured = False
@@ -127,8 +127,8 @@ class Upload:
         if newest > self._epoch:
             self._epoch = newest[0] + 1, self._epoch[1]
         known = joined(self._header(), *found.headers.values())
-        own = {self._token: Put(self._epoch[0], self._keep_ms)}
-        self._head = Puts(own, known.released, known.deleted).write(self._head)
+        own = {self._token: Put(self._epoch[0], self._keep_ms, *self._witness(found, known))}
+        self._head = Puts(own, known.released, known.deleted, known.ended).write(self._head)
         await self._renew(found.answers)
         # A damaged copy is sent again, even where there are enough others.
         targets = [each for each in found.damaged if each in found.complete and self._placement.accepts(each)]
@@ -142,6 +142,15 @@ class Upload:
             await self._send(targets)
         if self._stored:
             await self._remove_tombstones(found)
+
+    def _witness(self, found: Lookup, known: Puts) -> tuple[str, int]:
+        """Return the first keeper that has answered, and its run (``puts.py``)."""
+        for member in self._placement.order(self._id):
+            peer = self._context.peers.get(member)
+            is_running = peer is not None and peer.incarnation > known.ended.get(member.short, -1)
+            if self._token and peer is not None and is_running and member in found.answers:
+                return member.short, peer.incarnation
+        return "", 0
 
     async def _remove_tombstones(self, found: Lookup) -> None:
         """Remove old tombstones, which would make the blob look deleted while its keepers are offline."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from random import Random
 
 import pytest
@@ -26,7 +26,11 @@ DATA = noise(1)
 TOKENS = st.sampled_from("abcd")
 EPOCHS = st.integers(0, 3)
 SETS = st.builds(
-    Puts, st.dictionaries(TOKENS, st.builds(Put, EPOCHS, st.just(1))), st.dictionaries(TOKENS, EPOCHS), EPOCHS
+    Puts,
+    st.dictionaries(TOKENS, st.builds(Put, EPOCHS, st.just(1), st.just("keeper"), st.just(2))),
+    st.dictionaries(TOKENS, EPOCHS),
+    EPOCHS,
+    st.dictionaries(st.just("keeper"), EPOCHS),
 ).map(lambda puts: Puts.join([puts]))
 
 
@@ -37,7 +41,7 @@ def test_the_order_of_joins_does_not_matter(one: Puts, two: Puts, three: Puts) -
 
 def test_puts_beyond_the_limit_keep_the_data_and_the_head_fits_beside_a_part() -> None:
     rng = Random(1)
-    live = {new_token(rng): Put(FOREVER_MS, FOREVER_MS) for _ in range(TOKENS_MAX + 5)}
+    live = {new_token(rng): Put(FOREVER_MS, FOREVER_MS, "12345678", 1 << 30) for _ in range(TOKENS_MAX + 5)}
     puts = Puts.join([Puts(live, {new_token(rng): FOREVER_MS for _ in range(TOKENS_MAX + 5)})])
     assert len(encode(puts.write({}))) < PAGE_BYTES_MAX - CHUNK_BYTES - 1000
     assert [*Puts.join([puts, Puts(released=dict.fromkeys(live, 1))]).live] == [ANONYMOUS]
@@ -75,6 +79,54 @@ def test_a_hash_deletes_all_references(world: World) -> None:
     again = world.run(only.node.blobs.put(DATA))
     assert not world.run(only.node.blobs.delete(refs[1]))
     assert world.run(listed(only.node)) == [str(again)]
+
+
+@pytest.mark.parametrize("absence", ["stop", "crash", "partition"])
+@pytest.mark.parametrize("had_copy", [False, True])
+def test_the_delete_of_a_hash_spares_a_later_put_whose_clock_is_behind(
+    world: World, absence: str, had_copy: bool
+) -> None:
+    office, shop = world.spawn(2)
+    shop.skew(-86_400.0).asked = False
+    world.run_for(2.0)
+    first = world.run_in(office, office.node.blobs.put(DATA)) if had_copy else None
+    with world.partition([office], [shop]) if absence == "partition" else nullcontext():
+        if absence != "partition":
+            getattr(shop, absence)()
+        world.run_for(10.0)
+        first = first or world.run_in(office, office.node.blobs.put(DATA))
+        assert world.run_in(office, office.node.blobs.delete(first.hash))
+        if absence != "partition":
+            office.stop()
+            shop.restart()
+        again = world.run_in(shop, shop.node.blobs.put(DATA))
+    if not office.alive:
+        office.restart()
+    world.run_for(70.0)
+    assert world.run(listed(office.node)) == [str(again)]
+    assert world.run_in(office, office.node.blobs.get(again)) == DATA
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_no_reference_beyond_the_limit_loses_its_data(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("gossamer.mesh.extensions.blobs.puts.TOKENS_MAX", 3)
+    rng = Random(seed)
+    with World(seed=seed) as world:
+        nodes = world.spawn(3)
+        world.run_for(2.0)
+        with world.partition(nodes[:1], nodes[1:]):
+            world.run_for(10.0)
+            refs = [world.run_in(host, host.node.blobs.put(DATA)) for host in nodes * 4]
+        world.run_for(30.0)
+        rng.shuffle(refs)
+        for ref in refs:
+            blobs = rng.choice(nodes).node.blobs
+            assert world.run(blobs.get(ref)) == DATA
+            assert world.run(blobs.delete(ref))
+            world.run_for(rng.choice([0.0, 10.0]))
+        world.run(blobs.delete(ref.hash))
+        world.run_for(70.0)
+        assert not holders(nodes, DATA)
 
 
 def test_a_put_beside_an_older_member_is_a_hash_and_outlasts_later_references(world: World, monkeypatch) -> None:
