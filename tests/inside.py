@@ -244,6 +244,11 @@ def owner_of(exchange: Any) -> NodeId:
     return exchange._replica.state.node
 
 
+async def compact(node: Any) -> None:
+    """Clean up and compact all spaces, as ``gossamer compact`` does."""
+    assert not await node._runtime.spaces.erasure.run()
+
+
 def write_rights(runtime: Any) -> Any:
     """What decides which writes count there."""
     return runtime.spaces._services.rights

@@ -51,6 +51,7 @@ from gossamer.mesh.state.replica.compaction.shrinking import shrink
 from gossamer.mesh.state.replica.held_logs import HeldLogs
 from gossamer.mesh.state.replica.joining.joining import join
 from gossamer.mesh.state.replica.logs import backup, forks, revocation
+from gossamer.mesh.state.replica.logs.copies import note_file
 from gossamer.mesh.state.replica.logs.retirement import retire
 from gossamer.mesh.state.replica.model.owner import ReplicaOwner
 from gossamer.mesh.state.replica.model.snapshot import Snapshot
@@ -197,12 +198,14 @@ class Spaces:
     def read(self) -> None:
         """Load all stored spaces. It may run on a thread, while no other reads the disk. Raises ``StorageFault``."""
         self._backlogs.load()
+        if (directory := directory_of(self._services.storage)) is not None:
+            note_file(self._services.storage, directory, self._services.restore_id)
         # A space whose first join is unfinished has only spare blocks.
         tables = records.OWN, records.BASE, records.FRAMES, records.FORKS, records.SPARE
         for name in records.streams(self._services.storage, tables):
             self._preloaded[name] = Replica.load(self._services, self._owner, name)
         self._detachment.load_smallest(list(self._preloaded.values()))
-        if (directory := directory_of(self._services.storage)) is not None:
+        if directory is not None:
             remove_obsolete_files(directory)
 
     def open(self) -> None:

@@ -23,6 +23,7 @@ if sys.platform == "win32":
 else:
     import fcntl
 
+FS_IOC_GETVERSION = 0x80087601  # on 64-bit Linux
 CAN_REMOVE_OPEN = sys.platform != "win32"  # whether a file can be removed while it is open, and stays readable
 
 # Flags of LockFileEx and MoveFileEx.
@@ -175,6 +176,21 @@ def wait_until_writable(file: FileIO, timeout_s: float) -> None:
         waiting = select.poll()
         waiting.register(file, select.POLLOUT)
         waiting.poll(timeout_s * 1000)
+
+
+def identity_of(path: Path) -> bytes:
+    """Return a value that a rename of the file's folder keeps, and a copy does not. Raises ``OSError``."""
+    generation = b""
+    if sys.platform == "linux":
+        # The numbers of inodes are used again, but with another generation. That of the folder is read, because
+        # closing the file would release the locks that this process has on it.
+        folder = os.open(path.parent, os.O_RDONLY)
+        try:
+            with suppress(OSError):  # not every file system has generations
+                generation = fcntl.ioctl(folder, FS_IOC_GETVERSION, bytes(8))
+        finally:
+            os.close(folder)
+    return b"%d %s" % (path.stat().st_ino, generation)
 
 
 def sync_folder(folder: Path) -> None:

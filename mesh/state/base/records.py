@@ -29,6 +29,8 @@
     meta    b"probe"                   written to test whether commits succeed again
     meta    b"ready", stream           empty; ``space.ready()`` has returned on this disk (``unfinished_fetches.py``)
     meta    b"rejected", stream        empty; no ``confirm`` has reported the latest rejected writes (``undone.py``)
+    meta    b"file"                    the identity of the database file at the last start (``copies.py``)
+    meta    b"copied", stream, log id  empty; the original of this copy may continue that log (``copies.py``)
     meta    b"non-keeper", node        empty; that former member had ``keeper=False`` (``former_disks.py``)
     meta    b"left", node              the signed record with which a member with a disk has left (``leaves.py``)
     meta    b"receipt/", slot          the result of a client's latest write in that slot (``receipts.py``)
@@ -103,6 +105,16 @@ def unreported_key(stream: str) -> bytes:
     return b"rejected" + stream_key(stream)
 
 
+def copied_key(stream: str) -> bytes:
+    return b"copied" + stream_key(stream)
+
+
+def copied_logs(disk: Records, stream: str) -> list[bytes]:
+    """Return the ids of the own logs that were current when this database was copied."""
+    prefix = copied_key(stream)
+    return [key[len(prefix) :] for key, _ in disk.scan(HINTS, prefix, after_prefix(prefix))]
+
+
 def log_key(slot: Slot) -> bytes:
     return stream_key(slot.stream) + slot.origin
 
@@ -131,7 +143,8 @@ def stream_ranges(stream: str, *, spare: tuple[str, ...] = ()) -> list[KeyRange]
     """Return the ranges of keys that delete a stream from all tables, except those listed in ``spare``."""
     key = stream_key(stream)
     tables = OWN, FRAMES, BASE, BLOCKS, DELTAS, SPARE, FORKS, BRANCHES, APART, UNSENT, COMPACTED, ENDS, *REJECTED
-    prefixes = [*((table, key) for table in tables), (HINTS, ready_key(stream)), (HINTS, unreported_key(stream))]
+    hints = ready_key(stream), unreported_key(stream), copied_key(stream)
+    prefixes = [*((table, key) for table in tables), *((HINTS, hint) for hint in hints)]
     return [(table, prefix, after_prefix(prefix)) for table, prefix in prefixes if table not in spare]
 
 

@@ -13,6 +13,7 @@ Writes to an unchecked log may belong to a second history.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 
 from gossamer.crdt import Change
 from gossamer.crdt.core.hlc import WEAK_STAMP_MAX
@@ -28,7 +29,7 @@ from gossamer.mesh.state.replica.model.provenance import CompactedFrames, Proven
 from gossamer.mesh.state.replica.model.replay import changes_of
 from gossamer.mesh.state.replica.model.snapshot import Snapshot
 from gossamer.mesh.state.replica.model.state import SpaceState
-from gossamer.transport.base import SECOND
+from gossamer.transport.base import SECOND, StorageFault
 from gossamer.transport.frame import SignedFrame, parse, parse_stub
 from gossamer.transport.identity import NodeId, Origin
 
@@ -69,6 +70,19 @@ def mark_unchecked(state: SpaceState, log: Log) -> None:
     """
     if log is state.own or state.backup.all_apart or log.slot.origin in state.backup.apart:
         log.unchecked = Provenance(state.disk, log.key, log.head.seq)
+
+
+def leave_copied_log(state: SpaceState) -> Actions:
+    """Begin a new log if the original of this copy may have continued the current one.
+
+    Rights in bounded counters belong to their log. A space that has any keeps it, since the directory may have moved.
+    """
+    log = state.own
+    with suppress(StorageFault):  # a fork is repaired even so
+        if log.slot.origin.log in state.backup.copied and not state.doc._has_bounded_counters():
+            yield from own_log.mark_checked(state, log)  # this disk has added nothing to it
+            yield from own_log.begin(state, state.new_origin())
+            state.doc.renew(state.own.actor)
 
 
 def on_peer_head(state: SpaceState, log: Log, seq: int, head: bytes, peer: NodeId) -> Actions:

@@ -11,7 +11,7 @@ its program (``rejected_writes.py``), and the members that refuse them report th
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 
 from gossamer.crdt import LogClosed
 from gossamer.crdt.engine.retirement import Barrier
@@ -82,9 +82,10 @@ def is_snapshot_beyond(state: SpaceState, peer: NodeId, beyond: LogClosed) -> bo
     return is_closed(state, peer) and not any(map(state.early.needed, beyond.refused))
 
 
-def retire(state: SpaceState, node: NodeId) -> None:
-    """Close all logs of ``node`` in this space. This is an ordinary write, and raises what a write raises."""
-    logs = [log for log in state.logs.values() if log.slot.origin.node == node and log.head.seq]
+def retire(state: SpaceState, node: NodeId, spared: Container[bytes] = ()) -> None:
+    """Close the logs of ``node``, except the ``spared`` ids. This is a write, and raises what a write raises."""
+    logs = [log for origin, log in state.logs.items() if origin.node == node and origin.log not in spared]
+    logs = [log for log in logs if log.head.seq]
     open_ones = [log.actor for log in logs if log is not state.own and state.doc.end_of(log.actor) is None]
     if open_ones:
         state.doc.retire(*open_ones)
@@ -103,7 +104,9 @@ def clean_up(state: SpaceState) -> Actions:
     state.admission.begin_collecting()
     try:
         if state.host.restore is None or state.host.restore.has_former_writes:
-            retire(state, state.node)
+            # The original of a copy may return with more. But a transfer of rights needs the one open log of a node.
+            copied = state.backup.copied
+            retire(state, state.node, () if copied and state.doc._has_bounded_counters() else copied)
         # These writers have lost their right, and this node has all that they wrote before.
         ended = [
             actor for actor, first in state.revoked.ends.items() if first > 1 and state.seqs.get(actor, 0) == first - 1
