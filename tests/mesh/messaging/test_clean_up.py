@@ -109,7 +109,7 @@ def test_a_clean_up_that_hangs_does_not_hold_up_a_stop(world: World, start: Star
     caller, receiver = start(2)
     worker = Worker(receiver.node, timeout=None, clean_up_s=1e6)
     begin(world, caller, receiver, worker, kind)
-    stopping = world.start_in(receiver, receiver.node.stop())
+    stopping = world.start_in(receiver, receiver.node.stop(grace=0))
     world.run_until(stopping.done, within=3.0)
     assert worker.steps == ["began", "cut"]
 
@@ -131,4 +131,5 @@ async def test_a_real_node_waits_for_a_clean_up_when_it_stops() -> None:
 
         await node.send("only", None)
         await has_begun.wait()
+        await node.stop(grace=0)
     assert steps == ["cleaned"]

@@ -139,7 +139,7 @@ def test_a_stop_fails_no_handler() -> None:
         world.run_for(0.1)
         pair.receiver.stop()
         world.run_until(lambda: all(each.done() for each in calls), within=12.0)
-        assert {each.result() for each in calls} == {"ok", "AnswerLost"} and not world.logged
+        assert {each.result() for each in calls} == {"ok"} and not world.logged
 
 
 @pytest.mark.parametrize("restarts", [False, True])

@@ -269,8 +269,7 @@ def test_a_whole_mesh_stops_without_a_warning_of_the_sender(world, caplog) -> No
             other.begin_stop()
     world.run_in(sender, send(sender.node, receiver.name, "normal", 1))
     assert timed_stop(world, sender, receiver) < 0.5
-    (of_receiver,) = warnings(caplog)  # the message arrives after its stop has begun
-    assert "unhandled messages (1)" in of_receiver
+    assert not warnings(caplog)
 
 
 @pytest.mark.parametrize("is_on_demand", [False, True])
