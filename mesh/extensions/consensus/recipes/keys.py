@@ -25,6 +25,7 @@ from gossamer.mesh.extensions.consensus.base.backend import (
 from gossamer.mesh.extensions.consensus.base.errors import VersionMismatch
 from gossamer.mesh.extensions.consensus.recipes.lease import Lease, Service, condition_of, refusal_of, wait_for_all
 from gossamer.mesh.extensions.consensus.recipes.listing import read_all
+from gossamer.mesh.extensions.consensus.recipes.unknown_fields import UnknownFields
 from gossamer.mesh.extensions.consensus.recipes.values import decode_value, encode_text, encode_value, prefix_of
 from gossamer.mesh.extensions.consensus.recipes.watch import Feed, KeyWatch
 from gossamer.transport.backoff import FULL_JITTER, pause_after
@@ -153,12 +154,15 @@ class KeyValues:
     async def update(self, key: str, function: Callable[[Any], Any], default: Any = None) -> Any:
         """Replace the value by ``function(value)``, and return the result. A key that does not exist counts as
         a copy of ``default``. If another write comes between, ``function`` is called again; the 100th time this raises
-        ``VersionMismatch``. In the blocking form ``function`` runs in the caller's thread."""
+        ``VersionMismatch``. In the blocking form ``function`` runs in the caller's thread.
+
+        Stored fields that the type of the values lacks are kept. ``put`` drops them.
+        """
         attempt = 1
         while True:
-            entry = await self.entry(key)
-            value = function(deepcopy(default) if entry is None else entry.value)
-            if await self._replace(key, entry, value, attempt):
+            found = await self._read(key)
+            value, raw = self._updated(key, found, function, default)
+            if await self._replace(key, found, raw, attempt):
                 return value
             attempt += 1
 
@@ -167,16 +171,26 @@ class KeyValues:
     ) -> Any:
         attempt = 1
         while True:
-            entry = do(self.entry, key)
-            value = function(deepcopy(default) if entry is None else entry.value)
-            if do(self._replace, key, entry, value, attempt):
+            found = do(self._read, key)
+            value, raw = self._updated(key, found, function, default)
+            if do(self._replace, key, found, raw, attempt):
                 return value
             attempt += 1
 
-    async def _replace(self, key: str, entry: KeyEntry | None, value: Any, attempt: int) -> bool:
+    def _updated(
+        self, key: str, found: StoredKey | None, function: Callable[[Any], Any], default: Any
+    ) -> tuple[Any, bytes]:
+        """Return the new value and its stored form."""
+        old = deepcopy(default) if found is None else decode_value(key, found.value, self._values)
+        unknown = None if found is None or self._values is Any else UnknownFields(found.value, old)
+        value = function(old)
+        raw = encode_value(value, self._values)
+        return value, raw if unknown is None else unknown.add_to(raw, value)
+
+    async def _replace(self, key: str, found: StoredKey | None, raw: bytes, attempt: int) -> bool:
         """One attempt of ``update``. False, after a pause: another write came between."""
         try:
-            await self.put(key, value, 0 if entry is None else entry.version)
+            await self._write((Put(self._key(key), raw),), {key: 0 if found is None else found.modified}, None)
         except VersionMismatch:
             if attempt == UPDATES_MAX:
                 raise
