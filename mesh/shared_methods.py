@@ -232,7 +232,7 @@ class Work:
           without a limit, and for a majority 5 s.
         - ``value``: what others see in ``holder()``, such as an address.
 
-        Acquiring it raises ``LockTimeout`` and ``NoQuorum``.
+        Acquiring it raises ``LockTimeout`` and ``NoQuorum``. Its block raises ``LeaseLost`` at its exit after a loss.
         """
         return self._lock("lock", name, ttl, timeout, value)
 
@@ -244,6 +244,7 @@ class Work:
         The next caller takes over at once when the leader leaves the block or stops, and after ``ttl`` when it dies.
         ``await node.leader(name).holder()`` returns who leads now. The arguments and errors are those of ``lock``, but
         a lock of the same name is another thing. Without a ``timeout`` it also waits through an outage of the voters.
+        Its block ends without an error after a loss.
         """
         return self._lock("leader", name, ttl, timeout, value)
 

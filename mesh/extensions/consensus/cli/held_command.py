@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from gossamer.mesh.cli.output.printer import complain
+from gossamer.mesh.extensions.consensus.base.errors import LeaseLost
 from gossamer.transport.system import guard
 from gossamer.transport.system.guard_parent import BlockedSignals, start_guard, wait_for_guard
 
@@ -33,6 +34,7 @@ class HeldCommand:
         self._ttl_s = ttl_s
         self._waiting: asyncio.Task[object] | None = None  # until the lock is held
         self._interrupted_by = 0
+        self._is_loss_reported = False
         self._signals = BlockedSignals()
 
     async def run(self, client: Client, lock: Callable[[], Lock]) -> int:
@@ -44,6 +46,15 @@ class HeldCommand:
             async with client, lock() as lease:
                 self._waiting = None
                 return await self._supervise(lease)
+        except LeaseLost as loss:
+            if self._waiting is not None:
+                raise
+            if not self._is_loss_reported:
+                complain(
+                    f"the lease on {self._name!r} was lost before the command had ended: {loss.why}",
+                    "another holder may have run beside it, so check its work",
+                )
+            return LOST
         except asyncio.CancelledError:
             if not self._interrupted_by:
                 raise
@@ -108,6 +119,7 @@ class HeldCommand:
                 "end them",
             )
         if "late" in reports:
+            self._is_loss_reported = True
             complain(
                 f"the lease on {self._name!r} was lost or could not be renewed, so the command was ended",
                 "gossamer doctor shows whether the voters answer; a longer --ttl outlasts longer faults",

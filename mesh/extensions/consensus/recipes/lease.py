@@ -167,9 +167,10 @@ class Claim:
         self.shared_until = 0.0  # another process may believe for this long that it holds the lock
         self.error: BaseException | None = None  # the error that has ended its ``with`` statement
         self.is_kept = False  # its block has ended, and its task decides when the next caller gets the lock
-        # A task sets these two for a lock that it holds (``tasks/execution/leases.py``).
+        # A task sets these three for a lock that it holds (``tasks/execution/leases.py``).
         self.around_write: Callable[[Write], Awaitable[Outcome]] = lambda write: write()  # for ``if_held``
         self.before_release: Callable[[], Awaitable[None]] = _nothing
+        self.was_lost_in_block: Callable[[], bool] = self.lost.is_set  # is asked after the release
         self.on_lost: Callable[[], None] = lambda: None  # the lock sets it while it waits in the queue
         self._service = service
         self._ttl_s = ttl_s

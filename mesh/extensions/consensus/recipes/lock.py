@@ -76,7 +76,8 @@ class Lock:
     ``Lease``.
 
     Each acquisition is a caller of its own, so tasks and threads of one process exclude each other too. It is not
-    reentrant. A loss does not interrupt the block, and leaving the block does not raise: look at ``lease.lost``.
+    reentrant. A loss sets ``lease.lost``, and does not interrupt the block. The block of a lock then raises
+    ``LeaseLost`` at its exit, unless it has an error of its own. That of a leader does not.
     """
 
     def __init__(
@@ -109,6 +110,15 @@ class Lock:
         return await self._enter_block(enter_block())
 
     async def __aexit__(self, *error: object) -> None:
+        lease = self._leave_block(error)
+        await lease.release()
+        self._report_loss(lease._claim)
+
+    def _exit_after_stop(self, *error: object) -> None:
+        """Leave a blocking block that has outlived its node or client."""
+        self._report_loss(self._leave_block(error)._claim)
+
+    def _leave_block(self, error: tuple[object, ...]) -> Lease:
         # Several are in a block only if the leases of all but the last have ended. If a block is left by another caller
         # than entered it, the oldest lease is released, which never takes the lock from its holder.
         own = [block for block in open_blocks() if block in self._entered]
@@ -116,7 +126,12 @@ class Lock:
         block.is_open = False
         lease = self._entered.pop(block)
         lease._claim.error = next((part for part in error if isinstance(part, BaseException)), None)
-        await lease.release()
+        return lease
+
+    def _report_loss(self, claim: Claim) -> None:
+        # A loss is the usual end of a leader's term.
+        if claim.error is None and not self._is_leadership and claim.was_lost_in_block():
+            raise LeaseLost(self.name, claim.why_ended)
 
     async def _enter_block(self, block: Block) -> Lease:
         lease = await self._acquire(block)

@@ -8,7 +8,7 @@ to a recorded block, it gets the same fencing token:
 - If the block had ended, it passes through without the lock, and repeats no write with ``if_held``. It needs the lease
   again only for new work, as in a retry.
 - If another caller may have had the lock since, the lease is lost after the last recorded outcome, and each new
-  operation in the block raises ``LeaseLost``.
+  operation in the block raises ``LeaseLost``. After such an operation, its exit does too.
 
 A block that another error ends keeps its lock for the next attempt, but a failed task frees it. If the block has
 results and another caller has had the lock, a retry holds the task. Only a person may waive this rule, or repeat a
@@ -86,6 +86,7 @@ class Hold:
     takeover: asyncio.Task[None] | None = None
     is_recorded: bool = False  # as held
     has_checkpoint: bool = False
+    raises_loss: bool = False  # at its exit; this is decided with the entry of its end, so that each replay agrees
     writes: list[WriteResult] = field(default_factory=list)
     keeping: asyncio.Task[None] | None = None  # releases it after an error
     decided: asyncio.Event = field(default_factory=asyncio.Event)  # ends the wait of ``keeping``
@@ -133,6 +134,7 @@ class Leases:
             raise
         hold = Hold(lock, claim, step, request.number, asyncio.current_task(), record)
         claim.before_release = partial(self._end, hold)
+        claim.was_lost_in_block = lambda: hold.raises_loss
         claim.around_write = partial(self._write, hold)
         self._open.append(hold)
         if record is not None:
@@ -289,6 +291,7 @@ class Leases:
         await self._take_over(hold)
         if hold.stale_tokens:
             hold.claim.lose(GAP)
+            hold.raises_loss = True
             raise LeaseLost(hold.lock.name, GAP)
 
     async def _refuse_new_code(self, hold: Hold, name: str) -> None:
@@ -364,6 +367,11 @@ class Leases:
             # The checkpoint has ended a round of a loop, so a replay begins with the block of the next round.
             self._numbers_of(hold.lock, hold.step).discard(hold.number)
         is_lost = hold.claim.lost.is_set()
+        if hold.record is not None and hold.claim.is_replayed:
+            # A gap after its last operation has harmed no block, and an error would make the function repeat it.
+            hold.raises_loss |= hold.record.has_raised_loss
+        else:
+            hold.raises_loss = is_lost
         if is_lost:
             self._lost.append(hold)
             self._cut_short.clear()
@@ -389,7 +397,8 @@ class Leases:
 
     def _record_end(self, hold: Hold) -> asyncio.Future[int]:
         # If a crash lost this entry, the replay would take the next holder for a gap in this block.
-        return self._attempt.journal.write(LeaseEnded(hold.claim.token, hold.claim.lost.is_set(), tuple(hold.writes)))
+        entry = LeaseEnded(hold.claim.token, hold.claim.lost.is_set(), tuple(hold.writes), hold.raises_loss)
+        return self._attempt.journal.write(entry)
 
     def _keep(self, hold: Hold) -> None:
         """Put the release off until it is known whether another attempt, or try of its step, continues the block."""

@@ -27,6 +27,7 @@ class LeaseRecord:
     state: Literal["held", "released", "lost"] = "held"
     has_checkpoint: bool = False  # the last checkpoint is inside its critical section
     has_silent_owner: bool = False  # a former owner of the task may still believe that it holds the lock
+    has_raised_loss: bool = False  # at the exit of its block
     is_retried: bool = False  # the task failed under this lock, and has done no new work under it since the retry
     writes: tuple[WriteResult, ...] = ()
 
@@ -68,6 +69,7 @@ class LeaseRecords:
         record = self.by_token.get(entry.token)
         if record is not None:
             record.state = "lost" if entry.is_lost else "released"
+            record.has_raised_loss = entry.is_raised
             record.writes = entry.writes
             if not entry.is_lost:
                 record.is_retried = False
@@ -83,6 +85,7 @@ class LeaseRecords:
         if record is not None:
             # A lease that was lost can be taken again too, if no other caller has asked for the lock.
             record.state = "released"
+            record.has_raised_loss = False
             record.is_retried = True
             record.writes = ()
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Any
 
 import pytest
@@ -49,8 +49,9 @@ def test_a_stop_waits_for_the_open_block_within_its_grace_and_not_for_a_leader(
 
 def test_a_stop_from_inside_a_block_does_not_wait_for_it(mesh: Mesh) -> None:
     async def work() -> None:
-        async with mesh.d.node.lock("x"):
-            await asyncio.create_task(mesh.d.node.stop(30))
+        with pytest.raises(LeaseLost, match="has stopped"):
+            async with mesh.d.node.lock("x"):
+                await asyncio.create_task(mesh.d.node.stop(30))
 
     mesh.world.run_until(mesh.world.start_in(mesh.d, work()).done, within=3)
 
@@ -141,3 +142,51 @@ def test_a_blocking_client_writes_with_the_lease_of_another_one(tmp_path) -> Non
                 writer.kv("main").put("step", 1, if_held=lease)
             with pytest.raises(LeaseLost):
                 writer.kv("main").put("step", 2, if_held=lease)
+
+
+@pytest.mark.parametrize("is_client", [False, True])
+@pytest.mark.parametrize("cause", ["none", "partition", "eviction", "eviction at the exit"])
+@pytest.mark.parametrize(("kind", "own_error"), [("lock", None), ("lock", KeyError), ("leader", None)])
+def test_the_exit_of_a_lock_reports_a_loss(mesh: Mesh, is_client: bool, cause: str, kind: str, own_error) -> None:
+    holder = mesh.client(mesh.d) if is_client else mesh.d
+    other = getattr(mesh.a.node, kind)("x")
+    leave = asyncio.Event()
+
+    async def hold() -> type | None:
+        try:
+            async with getattr(holder.node, kind)("x", ttl=5):
+                await leave.wait()
+                if own_error:
+                    raise own_error
+        except (LeaseLost, KeyError) as error:
+            return type(error)
+        return None
+
+    holding = mesh.world.start_in(holder, hold())
+    mesh.world.run_for(1)
+    token = mesh.do(mesh.a, other.holder()).token
+    if cause == "partition":
+        with mesh.world.partition([holder], [node for node in mesh.nodes if node is not holder]):
+            mesh.world.run_for(6)
+    elif cause != "none":
+        if cause == "eviction at the exit":
+            mesh.world.latency(0.3, between=(mesh.d, mesh.a))  # so the holder learns of it from its release
+        mesh.do(mesh.a, other.evict(token))
+        mesh.world.run_for(1 if cause == "eviction" else 0)
+    mesh.world.run_in(holder, _set(leave))
+    mesh.world.run_until(holding.done, within=20)
+    assert holding.result() is (own_error or (LeaseLost if kind == "lock" and cause != "none" else None))
+
+
+async def _set(event: asyncio.Event) -> None:
+    event.set()
+
+
+@pytest.mark.parametrize("is_client", [False, True])
+@pytest.mark.parametrize("cause", ["eviction", "stop"])
+def test_the_exit_of_a_blocking_lock_reports_a_loss(tmp_path, is_client: bool, cause: str) -> None:
+    with Node("ann", data=tmp_path, listen="127.0.0.1:0", discovery=False) as node:
+        node.voters.found("ann")
+        member = Client(node.addresses) if is_client else nullcontext(node)
+        with member as holder, pytest.raises(LeaseLost), holder.lock("deploy") as lease:
+            node.lock("deploy").evict(lease.token) if cause == "eviction" else holder.stop()

@@ -10,9 +10,10 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from gossamer import Agent, Fatal, LockTimeout, TaskContext, TaskFailed, VersionMismatch
-from gossamer.mesh.extensions.tasks.execution import run
-from gossamer.mesh.extensions.tasks.journal.entries import Started
+from gossamer import Agent, Fatal, LeaseLost, LockTimeout, TaskContext, TaskFailed, VersionMismatch
+from gossamer.mesh.extensions.consensus.recipes.lock import Lock
+from gossamer.mesh.extensions.tasks.execution import leases, run
+from gossamer.mesh.extensions.tasks.journal.entries import LeaseEnded, Started
 from gossamer.sim import World
 from tests import inside
 from tests.mesh.extensions.consensus.test_task_leases import TTL_S, Bank, deposit_one
@@ -230,3 +231,46 @@ def test_the_lease_of_an_owner_of_0_3_is_no_rival(bank: Branch, monkeypatch: pyt
     bank.do(task.answer(True, question="go?"))
     bank.do(task.result())
     assert bank.balance() == 110
+
+
+@pytest.mark.parametrize("is_of_0_8", [False, True])
+def test_a_replay_leaves_a_lost_block_as_its_first_run_did(bank: Branch, monkeypatch, is_of_0_8: bool) -> None:
+    exits = []
+
+    async def job(ctx: TaskContext) -> None:
+        try:
+            async with bank.lock():
+                await ctx.step("read", bank.read)
+            exits.append("no error")
+        except LeaseLost:
+            exits.append("lost")
+        await ctx.ask("go?")
+
+    with monkeypatch.context() as old:
+        if is_of_0_8:
+            old.setattr(Lock, "_report_loss", lambda *_: None)
+            old.setattr(leases, "LeaseEnded", lambda *fields: LeaseEnded(*fields[:3]))
+        task = bank.start(job)
+        lock = bank.office.node.lock("ann")
+        bank.do(lock.evict(bank.do(lock.holder()).token))
+        bank.world.run_for(3)
+    bank.replay()
+    bank.do(task.answer(True))
+    bank.world.run_for(5)
+    assert len(exits) > 1 and set(exits) == {"no error" if is_of_0_8 else "lost"}
+
+
+def test_a_gap_after_the_last_step_of_a_block_does_not_repeat_it(bank: Branch) -> None:
+    async def job(ctx: TaskContext) -> None:
+        async with bank.lock():
+            await ctx.step("write", bank.write, 110)
+            if ctx.epoch == 1:
+                await asyncio.Event().wait()  # the crash comes before the exit
+
+    task = bank.start(job)
+    bank.worker.crash()
+    bank.do(deposit_one(bank.office.node))
+    bank.worker.restart()
+    bank.world.run_in(bank.worker, bank.add())
+    bank.do(task.result())
+    assert bank.balance() == 111

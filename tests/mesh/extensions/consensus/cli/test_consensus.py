@@ -170,3 +170,9 @@ def group(id: str = "1", leader: str | None = "a", has_quorum: bool = True, **la
 def test_doctor_has_a_remedy_for_each_trouble_of_voters(groups: list[Any], level: str, words: str) -> None:
     last = diagnose({"id": "a"}, [], [], groups)[-1]
     assert last.level == level and words in f"{last.text} {last.remedy}"
+
+
+@pytest.mark.slow
+def test_a_command_that_outlives_its_lock_does_not_succeed(mesh: Nodes) -> None:
+    breaks_it = f'trap "" TERM; {sys.executable} -m gossamer.mesh.cli lock c --break "$GOSSAMER_TOKEN"; exit 0'
+    assert mesh.spawn("lock", "c", "--", "sh", "-c", breaks_it).wait() == 75
