@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from gossamer.sim.node import Disks
 from gossamer.sim.world import World
 from tests.sim.toy import pair
 
@@ -39,6 +40,24 @@ def test_power_cuts_do_lose_keep_and_tear() -> None:
             for name, count in world.stats["machines"].items():
                 fates[name] = fates.get(name, 0) + count
     assert fates["disk.lost"] and fates["disk.kept"] and fates["disk.torn"], fates
+
+
+@pytest.mark.parametrize("disk", ["drawn", "torn"])
+def test_only_a_power_cut_that_is_asked_to_tear_leaves_a_damaged_record(disk: Disks) -> None:
+    torn = damaged = 0
+    for seed in range(12):
+        with World(seed) as world:
+            a, _ = pair(world, beat_s=1e6)
+            for each in range(10):
+                a.node.say(b"ping %d" % each)
+            while not a.process.offloaded:
+                world.run_for(0.0002)
+            a.crash(disk)
+            a.restart()
+            torn += world.stats["machines"].get("disk.torn", 0)
+            damaged += len(a.node.storage.damaged())
+    assert torn
+    assert bool(damaged) == (disk == "torn")
 
 
 def test_a_lying_disk_loses_what_it_called_durable() -> None:

@@ -45,8 +45,11 @@ async def test_both_histories_and_the_edits_of_others_survive_if_a_stale_member_
     shutil.rmtree(till)
     shutil.copytree(tmp_path / "copy", till)
 
+    async with node_in(till) as first:
+        first.counter("sales").increment(500)
+        await inside.compact(first)
     async with node_in(till) as first, node_in(stale, first) as second:
-        first.counter("sales").increment(1000)
+        first.counter("sales").increment(500)
         await agree(first, second, value={"sales": 1001})
         async with node_in(office, first) as third:
             await agree(first, second, third, value={"sales": 1201, "orders": [{"paid": True}]})
