@@ -34,7 +34,7 @@ READINGS = 50  # of a sensor, each day
 READING_BYTES = 20_000
 SCRIPT_RUNS = 2  # each day
 SHORT_NIGHT_S = 20.0  # from one boot to the next, at most
-LONG_NIGHT_S = 330.0  # longer than a node that may be alone waits for the others
+LONG_NIGHT_S = 330.0  # long enough for the first servers to take the others for lost
 UNSET_CLOCK_S = -7200.0
 SETTLE_S = 120.0
 CREW_MAX = 3  # nodes on one machine
@@ -261,7 +261,7 @@ class Site:
             self.run_script()
             for server in rng.sample(self.servers, len(self.servers)):
                 self.boot(server)
-                is_long = not self.may_be_alone and rng.random() < 0.1
+                is_long = rng.random() < 0.1
                 self.world.run_for(LONG_NIGHT_S if is_long else rng.uniform(0.0, SHORT_NIGHT_S))
         self.world.run_for(30.0)
 

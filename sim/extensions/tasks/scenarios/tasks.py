@@ -436,8 +436,7 @@ def clock(name: str, **options: Any) -> Node:
 
 @scenario(nodes=3, program=clock, seeds=range(20))
 def task_schedule(world: World) -> None:
-    """A schedule on three nodes runs once each minute, and at most once on each side of a partition. It continues
-    when a node is killed."""
+    """A schedule on three nodes runs once each minute, also during a partition, and when a node is killed."""
     begin(world)
     rng = world.seed.stream("story")
 
@@ -457,9 +456,8 @@ def task_schedule(world: World) -> None:
         world.run_for(1.0)
     minutes = int(world.now // 60)
     found = runs(10)
-    if len(found) != minutes or not all(1 <= times <= 2 for times in found):
+    if found != [1] * minutes:
         raise Violated(f"in {minutes} minutes with a cut it ran {found} times")
-    world.sometimes(max(found) > 1, "it ran on both sides of a cut")
     rng.choice(list(world.nodes)).kill()
     world.run_for(125.0)
     if runs(2) != [1, 1] or len(runs(99)) != int(world.now // 60):

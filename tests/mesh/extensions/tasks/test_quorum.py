@@ -110,7 +110,8 @@ class Office:
             side = self.rng.sample(self.hosts, self.rng.randrange(1, len(self.hosts)))
         if self.rng.random() < 0.3:
             self.world.run_for(-self.world.now % PERIOD_S - self.rng.uniform(0.0, 3.0))
-        self._partition.enter_context(self.world.partition(side))
+        cut = self._partition.enter_context(self.world.partition(side))
+        cut.asked = False  # a side may have no running member
         self._parted_at = self.world.now
         self.bring_up()
 
