@@ -449,21 +449,35 @@ def check(file: Path, target: Target) -> int:
     It runs no step and writes nothing. Code outside of steps does run, in this process.
     Exit 0 if all tasks fit the code, and 1 if one would or may be held.
 
+    With --data, the node may be stopped. Its directory is then read from a temporary copy, and stays as it is.
+
     It also exits with 1 if a task would end without a recorded `once` or child. A task "may be held" if that depends on
     the result of a new step, or on `agent.node` outside of steps. One that would only run an added step fits, and is
     listed.
     """
     import asyncio
 
+    from gossamer.mesh.base.errors import MeshError
     from gossamer.mesh.cli.input.own_client import own_client
+    from gossamer.mesh.control.data_directories import has_node_without_socket, stopped_directory
+    from gossamer.mesh.control.errors import ControlError, NoNode
     from gossamer.mesh.extensions.agents.cli.program import agents_in
     from gossamer.mesh.extensions.tasks.cli import task_check
 
     # What the application prints must not get into the report.
     with redirect_stdout(sys.stderr):
         agents = agents_in(file)
-        with own_client(target.data, target.mesh) as client:
-            report = asyncio.run(task_check.check_open_tasks(client, agents))
+        try:
+            with own_client(target.data, target.mesh) as client:
+                report = asyncio.run(task_check.check_open_tasks(client, agents))
+        except NoNode as absent:
+            directory = None if target.data is None else stopped_directory(target.data, target.mesh, absent)
+            if directory is None or not (directory / "state.db").is_file() or has_node_without_socket(directory):
+                raise
+            try:
+                report = asyncio.run(task_check.check_stopped_tasks(directory, agents))
+            except (MeshError, OSError) as failed:
+                raise ControlError(f"cannot read the tasks in {directory}: {failed}") from None
     return task_check.print_report(target.out, report)
 
 

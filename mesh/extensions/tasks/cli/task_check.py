@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Container, Sequence
+from collections.abc import Callable, Container, Sequence
+from pathlib import Path
 from typing import Any
 
 from gossamer.mesh.base.errors import MeshError
@@ -15,6 +16,7 @@ from gossamer.mesh.extensions.agents.agent import Agent
 from gossamer.mesh.extensions.agents.parameters import ArgumentsRefused
 from gossamer.mesh.extensions.agents.task_function import TaskFunction, choose
 from gossamer.mesh.extensions.tasks.api.handle import TaskHandle, source_of
+from gossamer.mesh.extensions.tasks.cli.stopped_tasks import tasks_in
 from gossamer.mesh.extensions.tasks.client import RemoteTasks
 from gossamer.mesh.extensions.tasks.execution.arguments import read_arguments
 from gossamer.mesh.extensions.tasks.execution.dry_run import FITS, Verdict, dry_run
@@ -23,7 +25,7 @@ from gossamer.mesh.extensions.tasks.journal.entries import Submitted, UndoRecord
 from gossamer.mesh.extensions.tasks.journal.errors import UnknownTask
 from gossamer.mesh.extensions.tasks.journal.submission import Submission
 from gossamer.mesh.extensions.tasks.journal.values import ValueUnfit
-from gossamer.mesh.extensions.tasks.store.listing import TaskSummary
+from gossamer.mesh.extensions.tasks.store.listing import TaskList, TaskSummary
 from gossamer.mesh.node import Node
 
 AT_ONCE = 32  # tasks that are read and replayed together
@@ -38,25 +40,38 @@ WORDS = {
 
 async def check_open_tasks(client: Client, agents: Sequence[Agent]) -> dict[str, Any]:
     """Return the report that ``task check --json`` prints."""
-    verdicts: dict[str, Verdict] = {}
-
-    async def check_remaining() -> None:
-        for summary in remaining:
-            if _functions_for(summary, agents) and (
-                verdict := await check_task(client.task(summary.id), agents, elsewhere)
-            ):
-                verdicts[summary.id] = verdict
-
     async with client:
         tasks = await RemoteTasks(client._connection, "").list(is_open=True)
         replaced = {(agent.namespace, agent.name) for agent in agents}
         staying = [agent for agent in client.agents() if (agent.namespace, agent.name) not in replaced]
         elsewhere = {(agent.namespace, offer.name) for agent in staying for offer in agent.tasks}
-        remaining = iter(tasks)
-        await asyncio.gather(*(check_remaining() for _ in range(AT_ONCE)))
-        # A task that is being undone has ended, but its current undo is open.
-        parents = [client.task(id) for id in sorted({task.parent for task in tasks if task.parent} - verdicts.keys())]
-        undoing = [row for parent in parents if (row := await _check_undoing(parent, agents, elsewhere))]
+        return await _report(tasks, client.task, agents, elsewhere)
+
+
+async def check_stopped_tasks(directory: Path, agents: Sequence[Agent]) -> dict[str, Any]:
+    """Like ``check_open_tasks``, for the copies of tasks that a stopped node keeps."""
+    async with tasks_in(directory) as engine:
+        return await _report(await engine.list(is_open=True), engine.task, agents, ())
+
+
+async def _report(
+    tasks: TaskList,
+    handle_of: Callable[[str], TaskHandle],
+    agents: Sequence[Agent],
+    elsewhere: Container[tuple[str, str]],
+) -> dict[str, Any]:
+    verdicts: dict[str, Verdict] = {}
+    remaining = (task.id for task in tasks if _functions_for(task, agents))
+
+    async def check_remaining() -> None:
+        for id in remaining:
+            if verdict := await check_task(handle_of(id), agents, elsewhere):
+                verdicts[id] = verdict
+
+    await asyncio.gather(*(check_remaining() for _ in range(AT_ONCE)))
+    # A task that is being undone has ended, but its current undo is open.
+    parents = map(handle_of, sorted({task.parent for task in tasks if task.parent} - verdicts.keys()))
+    undoing = [row for parent in parents if (row := await _check_undoing(parent, agents, elsewhere))]
     rows = [{"id": task.id, "name": task.name, **verdicts[task.id]._asdict()} for task in tasks if task.id in verdicts]
     others = Counter(task.name for task in tasks if task.id not in verdicts)
     return {"tasks": rows + undoing, "not_offered": dict(others), "is_complete": tasks.is_complete}
@@ -124,6 +139,7 @@ def print_report(out: Output, report: dict[str, Any]) -> int:
         lines.append("keep an undo's name and parameters until they have ended, and give a new one another name")
     if any(row["result"] != "no undo" for row in unfit):
         lines.append("keep the old function until they have ended, and give the new one another `version=`")
+        lines.append("if the code is the same, a value is read outside of a step: see `task resolve --accept`")
     out.value(report, "\n".join(map(escape, lines)))
     if not report["is_complete"]:
         complain("not all members have listed their tasks, so some may be unchecked", "see `gossamer members`")

@@ -132,10 +132,13 @@ class ReplayCheck:
                 self.failed_once = name
         elif not self.tolerated:
             self.tolerated = text
+            result = "continues with a recorded outcome, although"
+            if call.kind == "question":
+                result = "is held if an effect follows the answer, since"
             log.warning(
-                "the task %s continues with a recorded outcome, although %s. Take what varies between runs from a "
-                "step, `ctx.now()` or `ctx.uuid()`",
+                "the task %s %s %s. Take what varies between runs from a step, `ctx.now()` or `ctx.uuid()`",
                 self._journal.status.id,
+                result,
                 text,
             )
 

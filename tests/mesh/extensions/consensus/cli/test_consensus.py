@@ -174,5 +174,5 @@ def test_doctor_has_a_remedy_for_each_trouble_of_voters(groups: list[Any], level
 
 @pytest.mark.slow
 def test_a_command_that_outlives_its_lock_does_not_succeed(mesh: Nodes) -> None:
-    breaks_it = f'trap "" TERM; {sys.executable} -m gossamer.mesh.cli lock c --break "$GOSSAMER_TOKEN"; exit 0'
+    breaks_it = f'trap "" TERM; {sys.executable} -m gossamer lock c --break "$GOSSAMER_TOKEN"; exit 0'
     assert mesh.spawn("lock", "c", "--", "sh", "-c", breaks_it).wait() == 75
