@@ -157,7 +157,10 @@ class Disk:
             return
         elif self.fate is Fate.TORN:
             torn_index = self._rng.randrange(len(puts)) if puts else -1
-            if not self.tears_records or _is_rolled_back(storage, puts, deletes):
+            if _is_rolled_back(storage, puts, deletes):
+                return
+            if not self.tears_records:
+                self.commits += 1  # so that the statistics count it as torn
                 return
         self._check_space(storage, puts, deletes)
         undo: Undo = []
