@@ -654,17 +654,13 @@ class Answers(Generic[Result]):
         try:
             while self._answer is None or self._items is None:
                 await self._ask()
-            item = await anext(self._items)
-            if (conversation := self._selector.conversation) is None and not self._answer.value:
-                return item, None
-            match item:
+            conversation = self._selector.conversation
+            match await anext(self._items):
                 case [code, seconds, bool(is_shared)] if code == RETRY_AFTER:
                     await self._items.aclose()
                     raise RetryAfter(seconds, shared=is_shared)
                 case [code, item, bool(is_parts)] if self._transfer is not None:
                     return _received(self._transfer, self._offer) if code == SENT else item, is_parts
-                case [item]:
-                    return item, None
                 case [None, saved] if conversation is not None:
                     conversation.saved = saved
                 case _:

@@ -273,7 +273,7 @@ class Runner:
             saved = [_saved_by(call)] if call.conversation and call.is_new else None
             answer = as_body(Answer(OK, value, self.running, saved, is_parts))
             # The answer under a key is stored for repeats, so it has to contain the result.
-            if (message := self._as_message(answer, request)) is None and ask.transfer and not request.key:
+            if (message := self._as_message(answer, request)) is None and not request.key:
                 await send_result(self._node, request.sender, ask.transfer, value)
                 answer = as_body(Answer(SENT, None, self.running, saved, is_parts))
             has_failed = False
@@ -301,9 +301,9 @@ class Runner:
                 self._report(function, request, began, ask, value, error)
             del error  # its traceback refers to this frame
             if thread_ends and not thread_ends[0].done():  # the caller gave up, and the thread still uses the slot
-                thread_ends[0].add_done_callback(lambda _: self._end(function))
+                thread_ends[0].add_done_callback(lambda _: self.release(function.name))
             else:
-                self._end(function)
+                self.release(function.name)
 
     async def _stream(
         self, function: Function, metrics: CallMetrics, request: Request[Any]
@@ -328,15 +328,13 @@ class Runner:
                 yield as_body(Answer(FULL, str(failed), self.running))
                 return
             has_failed = False  # a reader may stop at any item
-            yield as_body(Answer(OK, bool(ask.transfer) or None, self.running))
+            yield as_body(Answer(OK, True, self.running))  # a caller of 0.8 reads the items only after True
             with NodeCalls():
                 async with aclosing(function.call(**given)) as items:
                     async for item in items:
                         self._require_inside(self.agent.namespace, request.sender)
                         value, is_parts = marked(within_limit(item, "the result"))
-                        if not ask.transfer:
-                            yield [value] if call.conversation else value
-                        elif (message := self._as_message([OK, value, is_parts], request)) is not None:
+                        if (message := self._as_message([OK, value, is_parts], request)) is not None:
                             yield message
                         else:
                             await send_result(self._node, request.sender, ask.transfer, value)
@@ -350,7 +348,7 @@ class Runner:
         except Exception as raised:
             has_failed, error = True, raised
             pause_s = self._pause_after(function, ask, raised)
-            if not (isinstance(raised, RetryAfter) and ask is not None and ask.is_in_step and ask.transfer):
+            if not (isinstance(raised, RetryAfter) and ask is not None and ask.is_in_step):
                 raise
             yield [RETRY_AFTER, raised.seconds, pause_s is not None]
         finally:
@@ -358,7 +356,7 @@ class Runner:
             if self._on_answered:
                 self._report(function, request, began, ask, None, error)
             del error
-            self._end(function)
+            self.release(function.name)
 
     def _as_message(self, body: list[Any], request: Request[Any]) -> Encoded | None:
         return as_message(body, self._context.peers.get(request.sender))
@@ -401,9 +399,6 @@ class Runner:
         self._running_jobs[job] -= 1
         if not self._running_jobs[job]:
             del self._running_jobs[job]
-
-    def _end(self, function: Function) -> None:
-        self.release(function.name)
 
     # -- life cycle ----------------------------------------------------------------------------------------------------
 

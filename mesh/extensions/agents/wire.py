@@ -24,7 +24,7 @@ def handler_name(namespace: str, agent: str, function: str) -> str:
 class Ask(msgspec.Struct, array_like=True, frozen=True):
     """The body of a call. ``is_external``: a client or a command makes it, and not the agents of the sender.
 
-    ``transfer``: the number under which the caller takes large results, or 0. ``is_large``: the provider has to fetch
+    ``transfer``: the number under which the caller takes large results. ``is_large``: the provider has to fetch
     the arguments under that number. See ``large_values``. For ``is_parts``, see ``Marked``.
     """
 
@@ -51,9 +51,8 @@ class Answer(msgspec.Struct, array_like=True, frozen=True):
     """The result of a call: ``value`` is the return value, or an error message.
 
     ``running`` is the provider's current number of calls. ``saved`` is a list of one value if the function saved one. A
-    stream's first item is an answer. If its value is True, each further item is a list of ``code``, ``value`` and
-    ``is_parts``. Otherwise it is the value, which a conversation wraps in a list. A list of None and the saved value
-    follows the last one. For ``is_parts``, see ``Marked``.
+    stream's first item is an answer, and each further one is a list of ``code``, ``value`` and ``is_parts``. A list of
+    None and the saved value may follow the last one. For ``is_parts``, see ``Marked``.
     """
 
     code: int
