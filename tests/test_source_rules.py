@@ -73,7 +73,7 @@ CORES = (
     "mesh/base/setting_names.py", "mesh/base/manifest.py", "mesh/base/extensions.py",
     "mesh/extensions/agents/config.py", "mesh/extensions/agents/breakers.py", "mesh/base/sizes.py",
     "mesh/extensions/records/task_names.py",
-    "mesh/extensions/tasks/journal/lease_records.py",
+    "mesh/extensions/tasks/journal/lease_records.py", "mesh/extensions/tasks/journal/error_modules.py",
     *(f"mesh/extensions/audit/{each}.py" for each in ("chain", "witness", "flood")),
     "mesh/trust/principal.py", "mesh/trust/statements.py",
     "mesh/extensions/agents/cron.py", "mesh/extensions/yjs/wire.py", "mesh/extensions/yjs/presence.py",
@@ -588,6 +588,7 @@ INTROSPECTING = (
     "mesh/extensions/tasks/execution/names.py",
     "mesh/extensions/tasks/execution/run.py",
     "mesh/extensions/tasks/execution/tracebacks.py",
+    "mesh/extensions/tasks/journal/error_modules.py",  # reads a module in order not to run it
     "mesh/messaging/calls/registry.py",
     "mesh/state/disk/index_definition.py",
     "transport/system/program_end.py",

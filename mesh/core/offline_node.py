@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -11,11 +12,20 @@ from gossamer.mesh.core.known_addresses import Known, KnownAddresses
 from gossamer.mesh.core.node import CoreNode
 from gossamer.mesh.core.release import RELEASED
 from gossamer.mesh.core.runtime import Runtime
+from gossamer.mesh.state.disk.sqlite import FILE, while_stopped
 from gossamer.mesh.state.replica.logs.secret_change import KEY, META, NODE_NAME, MeshRecord
 from gossamer.transport.base import Env, Records, Storage, StorageFault
 from gossamer.transport.identity import KEY_BYTES, Mesh
 
 GRACE_S = 3600.0  # an import that has begun to write is finished even after Ctrl-C
+
+
+def copy_node(directory: Path, target: Path) -> None:
+    """Copy what an ``OfflineNode`` needs, and change nothing in ``directory``. Raises ``StorageInUse``."""
+    with while_stopped(directory):
+        for name in ("node.key", "state.format", FILE, f"{FILE}-wal"):
+            if (directory / name).exists():
+                shutil.copy(directory / name, target)
 
 
 class _NoAddresses(KnownAddresses):

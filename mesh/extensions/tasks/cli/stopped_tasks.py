@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from gossamer.mesh.core.offline_node import OfflineNode
+from gossamer.mesh.core.offline_node import OfflineNode, copy_node
 from gossamer.mesh.extensions.tasks.engine import Engine
 from gossamer.mesh.extensions.tasks.loader import TasksLoader
 from gossamer.mesh.node import Node
-from gossamer.mesh.state.disk.sqlite import FILE, while_stopped
 
-COPIED = ("node.key", "state.format", FILE, f"{FILE}-wal")
 # The other extensions may reach servers, such as an archive.
 NEEDED = tuple(f"gossamer.mesh.extensions.{name}." for name in ("blobs", "records", "agents", "tasks", "namespaces"))
 
@@ -23,10 +20,7 @@ NEEDED = tuple(f"gossamer.mesh.extensions.{name}." for name in ("blobs", "record
 async def tasks_in(directory: Path) -> AsyncIterator[Engine]:
     """Run a node without agents or network on a copy, since a start migrates the data. Raises ``MeshError``."""
     with TemporaryDirectory(prefix="gossamer-") as copy:
-        with while_stopped(directory):
-            for file in (directory / name for name in COPIED):
-                if file.exists():
-                    shutil.copy(file, copy)
+        copy_node(directory, Path(copy))
         node = OfflineNode(Path(copy))
         for extension in Node._EXTENSIONS:
             if extension.__module__.startswith(NEEDED):

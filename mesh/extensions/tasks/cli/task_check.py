@@ -142,5 +142,8 @@ def print_report(out: Output, report: dict[str, Any]) -> int:
         lines.append("if the code is the same, a value is read outside of a step: see `task resolve --accept`")
     out.value(report, "\n".join(map(escape, lines)))
     if not report["is_complete"]:
-        complain("not all members have listed their tasks, so some may be unchecked", "see `gossamer members`")
+        complain(
+            "not all members have listed their tasks, so some may be unchecked",
+            "see `gossamer members`, and check the directory of each stopped one with --data",
+        )
     return 1 if unfit else 0

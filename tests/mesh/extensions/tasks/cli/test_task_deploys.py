@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
+import json
+import tarfile
+from pathlib import Path
+
 import pytest
 
 from tests.mesh.cli.nodes import Nodes
+
+RELEASED = Path(__file__).parents[4] / "released" / "data" / "0.8"
 
 PROGRAM = """
 from pathlib import Path
@@ -90,3 +96,18 @@ def test_a_check_includes_a_task_that_is_being_undone(nodes: Nodes) -> None:
     checked = nodes.run("task", "check", str(new))
     assert checked.returncode == 1
     assert f"{id} (trip) could not be undone" in checked.stdout and "version=" not in checked.stdout
+
+
+@pytest.mark.slow
+def test_a_check_reads_a_directory_of_0_8_and_does_not_change_it(nodes: Nodes) -> None:
+    def contents() -> dict[Path, bytes]:
+        return {file: file.read_bytes() for file in (nodes.folder / "south").iterdir()}
+
+    with tarfile.open(RELEASED / "tasks.tar.gz") as archive:
+        archive.extractall(nodes.folder, filter="data")
+    before = contents()
+    checked = nodes.run("task", "check", str(RELEASED / "orders.py"), "--data", str(nodes.folder / "south"), "--json")
+    rows = json.loads(checked.stdout)["tasks"]
+    assert {row["name"] for row in rows if row["result"] == "held"} == {"quote"}
+    assert {"order", "nap", "catch", "patient"} <= {row["name"] for row in rows if row["result"] == "fits"}
+    assert checked.returncode == 1 and contents() == before
