@@ -6,6 +6,8 @@ from collections import Counter
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from gossamer import MeshError
+from gossamer.sim import SimError
 from tests.mesh.extensions.tasks.sagas.laws import situations, violations
 from tests.mesh.extensions.tasks.sagas.story import run
 
@@ -15,8 +17,15 @@ def main(first: int, count: int | None = None) -> int:
         logging.disable(logging.CRITICAL)
     failed, reached = 0, Counter()
     for seed in range(first, first + (count or 1)):
-        with TemporaryDirectory() as folder:
-            history = run(seed, Path(folder))
+        try:
+            with TemporaryDirectory() as folder:
+                history = run(seed, Path(folder))
+        except (SimError, MeshError) as error:
+            if count is None:
+                raise
+            failed += 1
+            print(f"seed {seed} [no node fails] {error!r}", flush=True)
+            continue
         if count is None:
             print(history.source, *history.entries, history.states, sep="\n")
         reached.update(situations(history))
