@@ -13,12 +13,13 @@ from collections.abc import Callable, Hashable, Iterator
 from functools import cache, partial
 from itertools import groupby
 from operator import itemgetter
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple, TypeAlias, cast
 
 from gossamer.crdt.core.errors import ChangeTooLarge, InvalidValue
 from gossamer.crdt.core.path import Name
 from gossamer.crdt.core.value import Value, canonical
 from gossamer.crdt.defaults.marks import Keys
+from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.sequence.nested import ListStore
 from gossamer.crdt.tables.model import Sources
 from gossamer.crdt.tables.reading import StoredRecord
@@ -190,7 +191,8 @@ def _edit_item(item: Map, shape: Shape, old: dict[str, Value], new: dict[str, Va
         try:
             if key in old and is_respelled(shape.at(key), old[key], value):
                 now = item.get(key, old[key] if key in shape.fields else None)
-                respell(item._doc, shape.at(key), old[key], value, now, partial(item.__setitem__, key, value))
+                doc = cast("DocumentWriter", item._doc)
+                respell(doc, shape.at(key), old[key], value, now, partial(item.__setitem__, key, value))
             elif kind == "register":
                 item[key] = value
             else:

@@ -43,7 +43,7 @@ def respell(doc: DocumentWriter, shape: Shape, old: Value, new: Value, now: Valu
             write()
 
 
-def _typed(shape: Shape, value: Value) -> Hashable:
+def _typed(shape: Shape, value: Value) -> object:
     if shape.cls is not None:
         with suppress(msgspec.ValidationError, ArithmeticError):
             return msgspec.convert(value, shape.cls)
