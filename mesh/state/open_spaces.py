@@ -202,7 +202,7 @@ class OpenSpaces:
             self._decisions.apply_new()
             space._replica.writer.check_open()
             is_coming = network.lacks(DECISIONS) or network.announcers(DECISIONS, self._quorum.may_deliver)
-            return not network.joining.awaits("directory") and not is_coming
+            return not self._holders.awaits_directory() and not is_coming
 
         # This node's own disk counts as one.
         if disks > self._services.has_disk:
@@ -217,7 +217,7 @@ class OpenSpaces:
         await self._holders.ready(space._replica, deadline)
         self._mark_ready(space._replica)
         self._warn_if_empty(space._replica)
-        if network.joining.state == "unreached":
+        if network.joining.misses_mesh():
             self._warn_of_local_data(space)
 
     async def catch_up(self, space: Space, *, is_for_client: bool) -> None:

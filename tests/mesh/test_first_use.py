@@ -178,7 +178,7 @@ def test_a_directory_that_has_been_ready_waits_only_for_a_hub_that_answers(open_
     assert waited_s < 1.3
 
 
-@pytest.mark.parametrize("name", ["main"])
+@pytest.mark.parametrize("name", ["main", "empty"])
 def test_with_asyncio_such_a_directory_is_ready_and_stops_without_its_hub(name, site, caplog):
     world, server, _ = site
     laptop = world.host("shop")
@@ -196,3 +196,4 @@ def test_with_asyncio_such_a_directory_is_ready_and_stops_without_its_hub(name, 
         tax, waited_s = world.run_in(laptop, program(), within=120)
     assert tax == Settings(19)
     assert waited_s < 1.3
+    assert "only this node's local data" in caplog.text
