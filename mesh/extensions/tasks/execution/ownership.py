@@ -190,15 +190,17 @@ class Ownership:
         self.has_slot = True
         self.notify()
 
-    def obey_rate_limit(self, error: BaseException) -> None:
+    def obey_rate_limit(self, error: BaseException, *, is_retry: bool = False) -> None:
         """Let no task of this function begin or resume here during the rate limit that ``error`` may report.
 
         A task has no slot between its tries. So the whole backlog would begin, and spend its tries on the same limit.
+        A retry holds back no other task, since its own request may be what exceeds the limit. It still goes first.
         """
         pause_s = rate_limit_s(error)
         if pause_s is not None:
             self._has_met_limit = True
-            self._slots.pause(pause_s)
+            if not is_retry:
+                self._slots.pause(pause_s)
 
     @property
     def rate_limit_left_s(self) -> float:

@@ -223,13 +223,8 @@ class Step:
             attempt.calls.replay_check.expect_again(operation.names)
             attempt.calls.names.release(operation)
             # The limit has to last as long as this pause, or new tasks would use up the service before the next try.
-            self._share_rate_limit(error)
+            attempt.own.obey_rate_limit(error, is_retry=failed > 1)
             await self._pause(pause_s)
-
-    def _share_rate_limit(self, error: Exception) -> None:
-        """Hold back the other tasks, but only for the first try: this request itself may be what exceeds the limit."""
-        if self._last_try is not None and not self._last_try.is_retry:
-            self._attempt.own.obey_rate_limit(error)
 
     async def _record_failed_try(self, error: Exception, pause_s: float) -> None:
         """Record a try, so that a restart resets neither the count of tries nor the pause."""
@@ -458,7 +453,7 @@ class Step:
         except Exception as error:  # noqa: BLE001 - it is the step's outcome
             self._error = error
             operation.valid_try = None
-            self._share_rate_limit(error)
+            attempt.own.obey_rate_limit(error, is_retry=self._last_try.is_retry)
             attempt.clear_timeout(operation.inner_order, error)
             if cancels_before == self._stale_cancels and isinstance(error, ExceptionGroup):
                 self._stale_cancels = task.cancelling()
