@@ -26,6 +26,9 @@ async def undo_problem(node: Node, id: str, within: float) -> str:
     for child in status.children:
         if not child.detached and (problem := await undo_problem(node, child.id, within)):
             return problem
+    if status.is_undoing and (error := await _last_error(node, status.undos.started)):
+        name = status.undos.pending[-1].name
+        return f"the undo {name!r} keeps failing with {error}. It must tolerate an effect that never happened"
     if status.is_undoing:
         return f"after {within:g} s, {task.reason}. Give `agents=` for an undo of another agent"
     for end in status.undos.ends.values():
@@ -37,6 +40,16 @@ async def undo_problem(node: Node, id: str, within: float) -> str:
             if again.state != "completed":
                 return f"the undo {end.name!r} is {again.state} when it is repeated: {again.error}"
     return ""
+
+
+async def _last_error(node: Node, id: str) -> str:
+    """Return the error after which a running undo is tried again, or ""."""
+    if not id:
+        return ""
+    status = await node.task(id).refresh()
+    errors = [attempt.error for attempt in status.attempts]
+    errors += [tries.last.error for tries in status.operations.failed_tries.values()]
+    return errors[-1] if errors else ""
 
 
 async def _at_rest(task: TaskHandle, within: float) -> Status:

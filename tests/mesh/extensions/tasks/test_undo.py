@@ -279,6 +279,26 @@ def test_survives_checks_the_undos(fault, text):
         assert survives(trip, faults=[] if fault else ["kill"], nodes=2, setup=lambda: booked.add("flight")).kills
 
 
+@pytest.mark.parametrize("place", ["step", "function"])
+def test_survives_names_the_error_of_an_undo_that_keeps_failing(place):
+    agent = Agent("trips")
+
+    async def free():
+        raise KeyError("flight")
+
+    @agent.task("release")
+    async def release(ctx: TaskContext):
+        await (ctx.step("free", free) if place == "step" else free())
+
+    @agent.task("trip")
+    async def trip(ctx: TaskContext):
+        await ctx.undo("flight", release)
+        await ctx.step("flight", asyncio.sleep, 0)
+
+    with pytest.raises(AssertionError, match="keeps failing with KeyError"):
+        survives(trip, faults=[], nodes=2)
+
+
 def test_survives_does_not_use_an_undone_id_again():
     agent = Agent("trips")
     released = []
