@@ -26,6 +26,7 @@ from gossamer.mesh.extensions.tasks.journal.advice import advice_on
 from gossamer.mesh.extensions.tasks.journal.entries import Asked, StepFailed
 from gossamer.mesh.extensions.tasks.journal.errors import TaskOver, UnknownTask
 from gossamer.mesh.extensions.tasks.journal.head import State
+from gossamer.mesh.extensions.tasks.journal.refusals import reversed_by
 from gossamer.mesh.extensions.tasks.journal.status import Status, TaskEvent
 from gossamer.mesh.extensions.tasks.journal.timeline import TimelineEntry
 from gossamer.mesh.extensions.tasks.journal.wire import RUNNING, RunningStep
@@ -540,7 +541,7 @@ def task_fields(node: Members, task: TaskHandle) -> dict[str, Any]:
         "result": status.result,
         "error": status.error,
         "advice": advice_on(status),
-        "can_retry": status.can_retry,
+        "can_retry": status.can_retry and not reversed_by(status),
         "cleaning_up": status.is_cleaning_up,
         "undos": _undos(status),
         "parent": status.parent,

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from gossamer import Agent, Fatal, Node, TaskContext
+from gossamer import Agent, Fatal, Node, TaskContext, UsageError
 from gossamer.mesh.extensions.tasks.cli.task_check import check_task
 from gossamer.sim import World
 from tests.mesh.extensions.tasks.support import SECRET
@@ -176,14 +176,13 @@ def test_a_skipped_once_is_reported_and_holds_nothing(saga: Saga, caplog: pytest
     assert saga.task.state == "completed" and "skipped" in caplog.text and "`once` 'charge'" in caplog.text
 
 
-def test_a_retry_after_a_refund_continues_with_a_warning(saga: Saga, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_retry_after_a_refund_is_refused(saga: Saga) -> None:
     saga.can_ship = False
     saga.wake()
     saga.can_ship = True
-    saga.command("retry")
-    assert "is retried, but it has run 'refund' to handle an error" in caplog.text
-    assert "is retried: it has run 'refund' to handle an error" in caplog.text
-    assert saga.effects == ["charge", "refund", "ship"]
+    with pytest.raises(UsageError, match="has handled its error with 'refund'"):
+        saga.command("retry")
+    assert saga.effects == ["charge", "refund"]
 
 
 @pytest.mark.parametrize("price", [10, 12])
