@@ -72,7 +72,10 @@ Decision: TypeAlias = Wait | Assign | Finish | Compensate
 def open_head(raw: bytes) -> Head:
     """Decode a head for the coordinator, to which a task is open until its clean-up has ended."""
     head = decode_head(raw)
-    return head if head.cleanup_state is None else replace(head, state=head.cleanup_state)
+    if head.cleanup_state is None:
+        return head
+    # A task may fail before its owner learns of a cancel. It then has no clean-up that a node could continue.
+    return replace(head, state=head.cleanup_state, request="resume" if head.state == "failed" else head.request)
 
 
 def decide(head: Head, known: Situation) -> Decision:

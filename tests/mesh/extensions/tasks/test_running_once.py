@@ -7,6 +7,10 @@ from contextlib import suppress
 import pytest
 
 from gossamer import Agent, Fatal, TaskContext, TaskFailed, UsageError
+from gossamer.mesh.extensions.tasks.journal.entries import Ended, Requested, Started, encode
+from gossamer.mesh.extensions.tasks.journal.reducer import apply_entry
+from gossamer.mesh.extensions.tasks.journal.status import Status
+from gossamer.mesh.extensions.tasks.scheduling.decisions import Finish, Situation, decide, open_head
 from gossamer.sim import World
 from tests.mesh.extensions.tasks.test_undo import Trips
 
@@ -97,6 +101,15 @@ def test_the_undo_runs_when_the_node_of_the_once_is_known_to_have_ended(trips, f
     assert trips.settle(task) == ("failed", ["-flight"])
 
 
+def test_a_failure_that_has_overtaken_a_cancel_is_finished_without_its_owner():
+    status = Status("trip")
+    apply_entry(status, Started(at_ms=1, epoch=1, node="owner"))
+    apply_entry(status, Requested("cancel"))
+    apply_entry(status, Ended("failed", 2, is_cleaning_up=True))
+    decision = decide(open_head(encode(status.head())), Situation("closed", now_ms=7))
+    assert decision == Finish(Ended("failed", 7))
+
+
 @pytest.mark.parametrize("has_successor", [False, True])
 @pytest.mark.parametrize("call", ["once", "step"])
 def test_the_undo_waits_for_work_behind_a_partition(trips, call, has_successor):
@@ -131,6 +144,12 @@ def test_the_undo_waits_for_an_hour_at_most(trips, end):
     trips.world.run_for(HOUR_S - 30)
     assert trips.ledger == []
     assert trips.settle(task)[1] == ["-flight"]
+
+
+def test_an_owner_that_has_never_recorded_its_start_is_not_awaited():
+    status = Status("trip")
+    apply_entry(status, Started(at_ms=7, cause="timeout", epoch=1, node="successor"))
+    assert status.owner.silent_at == ()
 
 
 def test_a_forced_cancel_cuts_a_once_that_has_outlived_its_task(trips, caplog):

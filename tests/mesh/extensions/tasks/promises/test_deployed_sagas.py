@@ -177,7 +177,9 @@ def test_a_skipped_once_is_reported_and_holds_nothing(saga: Saga, caplog: pytest
 
 
 def test_a_retry_after_a_refund_is_refused(saga: Saga) -> None:
+    saga.undo = "once"
     saga.can_ship = False
+    saga.deploy()
     saga.wake()
     saga.can_ship = True
     with pytest.raises(UsageError, match="has handled its error with 'refund'"):
