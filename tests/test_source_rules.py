@@ -578,7 +578,6 @@ INTROSPECTING = (
     "mesh/base/tracebacks.py",
     "mesh/cli/output/logs.py",
     "mesh/cli/process/stopping.py",
-    "mesh/core/dropped_calls.py",
     "mesh/core/function_threads.py",
     "mesh/extensions/agents/fingerprints.py",
     "mesh/extensions/blobs/sources.py",

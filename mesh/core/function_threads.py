@@ -20,8 +20,7 @@ from types import FrameType, MethodType
 from typing import Any, NamedTuple, TypeVar, cast
 
 from gossamer.mesh.base.own_code import is_own_code
-from gossamer.mesh.core.blocking import Blocking, is_loop_bound, live_object
-from gossamer.mesh.core.dropped_calls import NodeCalls
+from gossamer.mesh.core.blocking import Blocking, is_loop_bound
 from gossamer.mesh.core.node import CoreNode
 from gossamer.transport.system import at_fork
 from gossamer.transport.system_env import BorrowedLoop
@@ -30,6 +29,8 @@ IDLE_S = 30.0  # a thread without work ends after this time; a guess
 
 HERE: contextvars.ContextVar[CoreNode] = contextvars.ContextVar("gossamer.node")
 """The node on which the running function's agent lives."""
+
+_LOOP: contextvars.ContextVar[RunningLoop] = contextvars.ContextVar("gossamer.loop")
 
 T = TypeVar("T")
 _Job = tuple[Future[Any], Callable[[], Any]]
@@ -71,20 +72,30 @@ async def call(
     ``on_awaitable`` is called if it has returned an awaitable there, as a plain decorator of an async function does.
 
     ``SystemExit`` is raised as a ``RuntimeError``, because asyncio would end the program. So are ``KeyboardInterrupt``,
-    ``GeneratorExit`` and ``StopIteration`` from a thread. Raises ``Misuse`` if plain code has dropped a coroutine of
-    ``agent.node``.
+    ``GeneratorExit`` and ``StopIteration`` from a thread.
     """
-    with NodeCalls():
-        if is_async(function) or _needs_loop(function):
-            value = function(*arguments, **named)
-        else:
-            value = await _in_thread(partial(function, *arguments, **named), on_thread)
-            if on_awaitable is not None and inspect.isawaitable(value):
-                on_awaitable()
-        try:
-            return await value if inspect.isawaitable(value) else value
-        except SystemExit as error:
-            raise as_runtime_error(error) from error
+    note_loop()
+    if is_async(function) or _needs_loop(function):
+        value = function(*arguments, **named)
+    else:
+        value = await _in_thread(partial(function, *arguments, **named), on_thread)
+        if on_awaitable is not None and inspect.isawaitable(value):
+            on_awaitable()
+    try:
+        return await value if inspect.isawaitable(value) else value
+    except SystemExit as error:
+        raise as_runtime_error(error) from error
+
+
+def note_loop() -> None:
+    """Let each thread that inherits the current context reach the running loop."""
+    _LOOP.set(RunningLoop())
+
+
+def for_this_thread(node: CoreNode) -> Any:
+    """Return ``node`` itself on its event loop, and its blocking form in every other thread."""
+    loop = _LOOP.get(None)
+    return node if loop is None or loop.is_here() else Blocking(node, loop)
 
 
 class KilledOnCancel(Executor):
@@ -128,9 +139,8 @@ def run_in_executor_with_jobs(loop: asyncio.AbstractEventLoop) -> Callable[..., 
 
 async def call_as_simulated_process(work: Callable[[], Any]) -> Any:
     """The result of ``work`` in the simulator, where it would have a process of its own on a real machine."""
-    running = asyncio.get_running_loop().run_in_executor(
-        KilledOnCancel(), _outcome, contextvars.copy_context(), RunningLoop(), work
-    )
+    note_loop()
+    running = asyncio.get_running_loop().run_in_executor(KilledOnCancel(), _outcome, contextvars.copy_context(), work)
     value = _result(*await running)
     return await value if inspect.isawaitable(value) else value
 
@@ -143,8 +153,6 @@ def run_on(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Any]) -> A
 
     async def outcome() -> _Outcome:
         _WAITING.set(WaitingThread(asyncio.current_task(), handled))
-        if (node := HERE.get(None)) is not None:
-            HERE.set(live_object(node))
         try:
             return await work, None
         except Exception as error:  # noqa: BLE001 - a future between threads would replace some errors by copies
@@ -182,7 +190,7 @@ def as_runtime_error(error: BaseException) -> RuntimeError:
 
 async def _in_thread(work: Callable[[], Any], on_thread: Callable[[asyncio.Future[None]], object] | None) -> Any:
     loop = asyncio.get_running_loop()
-    running = loop.run_in_executor(_THREADS, _outcome, contextvars.copy_context(), RunningLoop(), work)
+    running = loop.run_in_executor(_THREADS, _outcome, contextvars.copy_context(), work)
     try:
         if on_thread is not None:
             ended: asyncio.Future[None] = loop.create_future()
@@ -203,15 +211,13 @@ def _result(value: Any, error: BaseException | None) -> Any:
     return value
 
 
-def _outcome(context: contextvars.Context, loop: RunningLoop, work: Callable[[], Any]) -> _Outcome:
-    """In the thread: run ``work`` with a blocking ``agent.node``, and return its result and its error.
+def _outcome(context: contextvars.Context, work: Callable[[], Any]) -> _Outcome:
+    """In the thread: run ``work``, and return its result and its error.
 
     The error is returned instead of raised, because a future refuses some errors, converts others, and logs those that
     are not read.
     """
     try:
-        if (node := context.get(HERE)) is not None:
-            context.run(HERE.set, cast(CoreNode, Blocking(live_object(node), loop)))
         return context.run(work), None
     except BaseException as error:  # noqa: BLE001 - raised again on the loop
         return None, error

@@ -19,7 +19,6 @@ from gossamer.mesh.base.rate_limits import RateLimits
 from gossamer.mesh.base.retry_hints import rate_limit_s
 from gossamer.mesh.base.tracebacks import WANTS_TRACEBACK
 from gossamer.mesh.core import function_threads as threads
-from gossamer.mesh.core.dropped_calls import NodeCalls
 from gossamer.mesh.core.extension import Context
 from gossamer.mesh.core.function_threads import HERE
 from gossamer.mesh.extensions.agents.agent import Agent, Function, Hook, Loop
@@ -329,16 +328,16 @@ class Runner:
                 return
             has_failed = False  # a reader may stop at any item
             yield as_body(Answer(OK, True, self.running))  # a caller of 0.8 reads the items only after True
-            with NodeCalls():
-                async with aclosing(function.call(**given)) as items:
-                    async for item in items:
-                        self._require_inside(self.agent.namespace, request.sender)
-                        value, is_parts = marked(within_limit(item, "the result"))
-                        if (message := self._as_message([OK, value, is_parts], request)) is not None:
-                            yield message
-                        else:
-                            await send_result(self._node, request.sender, ask.transfer, value)
-                            yield [SENT, None, is_parts]
+            threads.note_loop()
+            async with aclosing(function.call(**given)) as items:
+                async for item in items:
+                    self._require_inside(self.agent.namespace, request.sender)
+                    value, is_parts = marked(within_limit(item, "the result"))
+                    if (message := self._as_message([OK, value, is_parts], request)) is not None:
+                        yield message
+                    else:
+                        await send_result(self._node, request.sender, ask.transfer, value)
+                        yield [SENT, None, is_parts]
             if call.conversation and call.is_new:
                 saved = [None, _saved_by(call)]
                 yield self._as_message(saved, request) or saved
