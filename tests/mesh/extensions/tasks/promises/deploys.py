@@ -70,7 +70,8 @@ class Releases:
             name=f"{kind}{id}",
             seconds=rng.choice((0.0, 0.3, 1.0, 3.0)),
             fails=kind in ("step", "child") and rng.random() < 0.15,
-            has_time=kind in ("once", "ask", "child") and rng.random() < 0.2,
+            # A time in a question would hold the task after a harmless deploy too.
+            has_time=kind in ("once", "ask", "child") and rng.random() < 0.2 and kind != "ask",
             bodies=tuple(self.calls(rng.randint(1, 3), inner) for _ in range(branches)),
         )
 

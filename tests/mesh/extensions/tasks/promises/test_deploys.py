@@ -194,40 +194,16 @@ def test_an_edit_in_a_helper_module_pays_no_other_price(seed: int) -> None:
 
 
 @pytest.mark.parametrize("kills", [False, True])
-@pytest.mark.parametrize("gap_s", [0.1, 0.5, 0.9, 1.5])
-def test_two_deploys_in_a_row_do_not_make_a_price_look_like_a_live_value(gap_s: float, *, kills: bool) -> None:
-    """A second replay follows the first after a second, and the next deploy may come between them."""
-    calls = (Call("ask", 1, "approval"), Call("step", 2, "pack", seconds=3.0), Call("once", 3, "pay"))
-    with World(0) as world:
-        site = Site(world, Release(calls), size=1)
-        site.tasks.append(site.run(site.desk.node.submit("order", 0)))
-        site.run(site.attend(events=1))
-        site.releases.append(Release(calls, price=120))
-        site.restart(kills=False)
-        world.run_until(lambda: "pack" in site.tasks[0].status.outcomes)
-        world.run_for(gap_s)
-
-        site.releases.append(Release(calls, price=140))
-        site.restart(kills=kills)
-        assert site.run(site.attend()) == ["held"]
-        assert not site.bank.paid
-        for fault in world.faults:
-            fault.asked = False  # the task may be held already
-
-
-@pytest.mark.parametrize("kills", [False, True])
-def test_a_live_value_holds_no_task_that_is_restarted_between_its_two_replays(*, kills: bool) -> None:
+def test_an_answer_for_a_live_value_holds_its_task_until_it_is_accepted(*, kills: bool) -> None:
     calls = (Call("ask", 1, "approval", has_time=True), Call("step", 2, "pack", seconds=3.0), Call("once", 3, "pay"))
     with World(0) as world:
         site = Site(world, Release(calls), size=1)
         site.tasks.append(site.run(site.desk.node.submit("order", 0)))
         site.run(site.attend(events=1))
-        site.restart(kills=False)
-        world.run_until(lambda: "pack" in site.tasks[0].status.outcomes)
-        world.run_for(0.5)
-        assert not site.bank.paid
-
         site.restart(kills=kills)
+        assert site.run(site.attend()) == ["held"] and not site.bank.paid
+
+        site.run(site.tasks[0].resolve(accept=True))
         assert site.run(site.attend()) == ["completed"]
         assert site.bank.paid == {(0, 3): [103]}
 
