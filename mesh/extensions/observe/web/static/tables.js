@@ -12,6 +12,9 @@ const EVERY_MS = 3000;
 const COUNT_EVERY_MS = 10_000;
 const SPACES_EVERY_MS = 30_000; // the node measures its spaces for this answer
 
+/** The pause before a request is repeated that reads `records`. It changes seldom, since a change repeats the request. */
+const pauseFor = (records, leastMs) => Math.max(leastMs, 10 ** Math.floor(Math.log10(records || 1)) / 2);
+
 const quoted = (name) => `"${name.replaceAll('"', '""')}"`;
 const shellWord = (text) => (/^[\w./:=-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
 
@@ -43,8 +46,10 @@ function Grid({ columns, rows, has_more, hidden_columns, offset, total, onOffset
 
 function Records({ space, table }) {
   const [offset, setOffset] = useState(0);
-  const found = useLive("table-records", { space, table, offset, limit: PAGE }, EVERY_MS);
-  const all = useLive(found.data?.has_more || offset > 0 ? "table-count" : null, { space, table }, COUNT_EVERY_MS);
+  const found = useLive("table-records", { space, table, offset, limit: PAGE }, pauseFor(offset, EVERY_MS));
+  const [countEveryMs, setCountEveryMs] = useState(COUNT_EVERY_MS);
+  const all = useLive(found.data?.has_more || offset > 0 ? "table-count" : null, { space, table }, countEveryMs);
+  useEffect(() => setCountEveryMs(pauseFor(all.data, COUNT_EVERY_MS)), [all.data]);
   const { rows, has_more, offset: first } = found.data ?? {};
   const total = rows && !has_more && (rows.length || !first) ? first + rows.length : all.data;
   const aside = total > 0 && `${counted(total, "record")}, as stored, in the order of their ids`;
