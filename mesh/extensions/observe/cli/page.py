@@ -87,6 +87,7 @@ def print_own_pages(data: Path | None, mesh: str | None, out: Output) -> bool:
         folders = [Path(status["data"]) for status in running(mesh)]
     else:
         with connect(data, mesh) as client:
+            assert client.data is not None
             folders = [client.data]
     is_served = False
     for folder in folders:

@@ -67,7 +67,7 @@ function ThemeButton() {
     localStorage.setItem(THEME, theme);
   }, [theme]);
   const next = THEMES[(THEMES.indexOf(theme) + 1) % THEMES.length];
-  return html`<button class="quiet" id="theme" onClick=${() => setTheme(next)}>Theme: ${theme}</button>`;
+  return html`<button class="quiet" id="theme" onClick=${() => setTheme(next)}>Theme<span class="wide">: ${theme}</span></button>`;
 }
 
 function InboxCount() {

@@ -31,12 +31,14 @@ function useEnds(ids) {
     const found = new Map();
     async function follow() {
       while (queue.length && !stop.signal.aborted) {
+        const before = found.size;
         for (const id of queue.splice(0, document.hidden ? 0 : BATCH)) {
           const task = await read("task-show", { id }, stop.signal).catch(() => null);
           if (ENDED.includes(task?.state)) found.set(id, task.state);
           else queue.push(id);
         }
         if (!stop.signal.aborted) setEnds(new Map(found));
+        if (found.size > before) events.dispatchEvent(new Event("changed")); // the list must agree
         await new Promise((resolve) => setTimeout(resolve, FOLLOW_PAUSE_MS));
       }
     }
