@@ -255,6 +255,17 @@ def test_a_schedule_shows_its_runs_and_that_no_node_offers_it(world: World, type
     assert "(none offers it)" in typed("schedules").out
 
 
+def test_the_commands_name_the_members_that_a_schedule_waits_for(world: World, typed: Any) -> None:
+    async def tick() -> None: ...
+
+    _, *others = start(world, 3, lambda agent: agent.task("tick", cron="* * * * *")(tick))
+    for member in others:
+        member.crash()
+    world.run_for(65)
+    assert "wait for n2, n3" in typed("doctor").out
+    assert "waits for a quorum" in typed("schedules").out
+
+
 def test_locks_are_listed_with_their_queues(world: World, typed: Any) -> None:
     members = start(world, 3, lambda agent: None)
     names = [member.name for member in members]
