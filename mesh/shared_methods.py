@@ -120,7 +120,8 @@ class Work:
           with ``@agent.on``.
         - ``conversation``: make this call a turn of that ``Conversation``.
         - ``key``: an idempotency key, as in ``request``. The call and its repeats go to the provider that the key
-          selects, even if that is full or not ready, as long as the providers stay the same.
+          selects, even if that is full or not ready, as long as the providers stay the same. The items of a stream are
+          not stored, so a repeat of that runs the function again.
         - ``returns``: the type of the result, or of each item of a stream. The default is plain values.
 
         Raises ``NoProvider``, ``ProvidersBusy``, ``BodyInvalid`` (which names the field), ``HandlerFailed``,

@@ -15,6 +15,7 @@ from gossamer.mesh.control.session import Channel, Kind, Lost
 from gossamer.mesh.core.control_request import ControlExchange, ControlRequest, ControlStream, ControlUpload, NotSo
 from gossamer.mesh.core.extension import Context, Extension
 from gossamer.mesh.core.node import CoreNode
+from gossamer.mesh.messaging.content.trace import enter_key_scope
 from gossamer.transport.identity import NodeId
 
 log = escaping_logger("gossamer.clients")
@@ -42,6 +43,8 @@ class Responder:
         task = asyncio.current_task()
         assert task is not None
         node = self._context.node
+        if client is not None:
+            enter_key_scope(b"client " + client)  # it may repeat a call through another member
         try:
             request = requests.decode(raw, Extension.control_of(node))
             self.running[task] = (channel, request)

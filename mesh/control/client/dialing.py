@@ -10,7 +10,7 @@ from gossamer.mesh.base.waits import wait_for_event, wait_until
 from gossamer.mesh.control.client.invited_mesh import InvitedMesh
 from gossamer.mesh.trust.gate import Gate
 from gossamer.transport.base import SECOND, Conduit, DialFailed, Env, Link
-from gossamer.transport.identity import KEY_BYTES, Identity, Mesh
+from gossamer.transport.identity import Identity, Mesh
 from gossamer.transport.opening import Opening, Refusal
 
 DIAL_S = 5.0  # timeout for dialing one address, and again for its handshake
@@ -39,11 +39,19 @@ class Failure:
 
 
 async def dial_any(
-    env: Env, mesh: Mesh, addresses: Iterable[str], failures: dict[str, Failure], on_link: Callable[[Link], None]
+    env: Env,
+    mesh: Mesh,
+    seed: bytes,
+    addresses: Iterable[str],
+    failures: dict[str, Failure],
+    on_link: Callable[[Link], None],
 ) -> None:
-    """Try ``addresses`` in their order until one admits this client, and call ``on_link`` with its link."""
+    """Try ``addresses`` in their order until one admits this client, and call ``on_link`` with its link.
+
+    ``seed`` gives its key, unless it has an invitation.
+    """
     gate = mesh.gate(env) if isinstance(mesh, InvitedMesh) else None
-    identity = gate.identity if gate else Identity(env.entropy(KEY_BYTES), env.suite)
+    identity = gate.identity if gate else Identity(seed, env.suite)
     attempts: list[_Attempt] = []
     changed = asyncio.Event()
     is_linked = False

@@ -246,13 +246,7 @@ class Caller:
             except (MeshError, msgspec.ValidationError) as failed:
                 self._record_end(offer, started_ns, failed)
                 self._check_retry(offer, tries, failed, retries)
-                # The provider of a key will answer again, or else be reported down and replaced.
-                awaits_provider = bool(key) and not isinstance(failed, Busy | NoHandler)
-                if awaits_provider:
-                    tries.refused(key_of(offer), str(failed))
-                # After a failure without a key, the other providers will have free slots again.
-                if (awaits_provider or tries.repeated) and tries.waits_until == -inf:
-                    tries.waits_until = self._clock() + STEP_WAIT_MAX_S if deadline is None else deadline
+                self._allow_wait(selector, offer, tries, failed, deadline)
             except BaseException:
                 self._record_end(offer, started_ns, None)
                 if selector.conversation is not None:
@@ -591,6 +585,18 @@ class Caller:
             return
         raise failed
 
+    def _allow_wait(
+        self, selector: Selector, offer: Offer, tries: _Attempts, failed: Exception, deadline: float | None
+    ) -> None:
+        """Let a call that continues after ``failed`` wait for a provider, also outside of a step."""
+        # The provider of a key will answer again, or else be reported down and replaced.
+        awaits_provider = bool(selector.key) and not isinstance(failed, Busy | NoHandler)
+        if awaits_provider:
+            tries.refused(key_of(offer), str(failed))
+        # After a failure without a key, the other providers will have free slots again.
+        if (awaits_provider or tries.repeated) and tries.waits_until == -inf:
+            tries.waits_until = self._clock() + STEP_WAIT_MAX_S if deadline is None else deadline
+
     def _record_start(self, offer: Offer) -> int:
         self.balancer.began(key_of(offer))
         self._breakers.began(_work(offer), key_of(offer), self._clock())
@@ -691,6 +697,8 @@ class Answers(Generic[Result]):
         except (*SAFE, AnswerLost, msgspec.ValidationError) as failed:
             self._release(failed)
             caller._check_retry(self._offer, tries, failed, None)
+            deadline = None if self._timeout is None else caller._clock() + self._timeout
+            caller._allow_wait(selector, self._offer, tries, failed, deadline)
             return
         if answer.code == FULL:
             self._release(answer)

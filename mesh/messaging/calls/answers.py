@@ -1,6 +1,6 @@
 """Stores the answers to requests with an idempotency key on disk, so that a repeat after a restart gets the same one.
 
-    answers  number (8 bytes)    sender, handler, key, expiry (wall clock, in ms), encoded answer
+    answers  number (8 bytes)    sender, handler, key, expiry (wall clock, in ms), encoded answer, scope of the key
 
 An answer is committed together with what its handler has written to this node's spaces since its last ``await``, and
 is sent only after that commit. So those writes take effect once, whenever either node crashes. A handler that had not
@@ -15,6 +15,7 @@ from functools import partial
 import msgspec
 
 from gossamer.mesh.messaging.calls.idempotency import WINDOW_NS, IdempotencyTable, Slot
+from gossamer.mesh.messaging.content.metadata import KeyScope
 from gossamer.mesh.messaging.durable.message import number_bytes
 from gossamer.mesh.state.disk.journal import Journal, nothing
 from gossamer.mesh.state.disk.other_records import Commit
@@ -36,6 +37,7 @@ class _Record(msgspec.Struct, array_like=True):
     key: str
     until: int
     body: bytes
+    scope: KeyScope | None = None
 
 
 class AnswerStore:
@@ -62,7 +64,8 @@ class AnswerStore:
             number = int.from_bytes(key, "big")
             # A clock that was set back must not extend the life of an answer beyond one window.
             left = min(record.until * MILLISECOND - wall, WINDOW_NS)
-            self.once.restore(number, (NodeId(record.sender), record.handler, record.key), record.body, mono + left)
+            slot = NodeId(record.sender), record.handler, record.key
+            self.once.restore(number, slot, record.body, mono + left, record.scope)
         self._schedule_delete()
 
     @property
@@ -82,7 +85,7 @@ class AnswerStore:
             return
         until = max(0, self._env.now() + WINDOW_NS) // MILLISECOND
         sender, handler, key = slot
-        record = _encode(_Record(bytes(sender), handler, key, until, body))
+        record = _encode(_Record(bytes(sender), handler, key, until, body, self.once.scope_of(slot)))
         self._commit(
             [(ANSWERS, number_bytes(number), record)], [], saved=partial(done, None),
             lost=partial(self._on_lost, slot, done),

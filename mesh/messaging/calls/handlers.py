@@ -231,7 +231,8 @@ class Handlers:
         except ValueRefused as error:
             self._refuse(peer, Reply(number, INVALID, encode_value(str(error))))
             return
-        slot = (peer, message.name, context.key) if context.key else None
+        scope = self._registry.trusted(peer, context.scope)
+        slot = self.once.slot_of(peer, message.name, context.key, scope, self._env.mono()) if context.key else None
         size = size_of(message)
         if message.name in LONG_POLLS and slot is None:
             capacity = self._for_polls
@@ -261,7 +262,7 @@ class Handlers:
         elif slot is None:
             self._start(capacity, peer, number, partial(self._answer, peer, message, handler, context, capacity), size)
         else:
-            self.once.begin(slot)
+            self.once.begin(slot, scope)
             self._wait_for(slot, peer, number)
             work = partial(self._answer_once, peer, message, handler, context, slot, capacity)
             self._start(capacity, peer, None, work, size)
@@ -413,12 +414,13 @@ class Handlers:
             return HandlerFault(DISK, f"it did not run, because the message could not be recorded: {broken}")
         if not context.key:
             return await self._run_message_handlers(peer, body, context, durable_id, counted, arrived_ns)
-        slot: Slot = (peer, "", context.key)
+        scope = self._registry.trusted(peer, context.scope)
+        slot = self.once.slot_of(peer, "", context.key, scope, self._env.mono())
         if self.once.is_under_way(slot):
             return HandlerFault(BUSY, "a message with the same key is being handled")
         if self.once.answer(slot, self._env.mono()) is not None:
             return None
-        self.once.begin(slot)
+        self.once.begin(slot, scope)
         try:
             fault = await self._run_message_handlers(peer, body, context, durable_id, counted, arrived_ns)
             if fault is None:

@@ -4,6 +4,9 @@ A repeat gets the first answer: at once if it is known, or else when the running
 to its end even if the caller has given up, so that a repeat after a timeout finds the answer. A failure is not
 remembered, so a repeat tries again. Each sender has its own keys, and cannot get the answers of another.
 
+The exception is a ``KeyScope``: a task or a client that has moved to another node finds the answer that it asked for
+through the former one. That answer still counts for the limits of the node that sent the first request.
+
 Answers are numbered in order and keep their numbers, under which ``answers.py`` stores them on disk.
 """
 
@@ -11,6 +14,7 @@ from __future__ import annotations
 
 from typing import NamedTuple, TypeAlias
 
+from gossamer.mesh.messaging.content.metadata import KeyScope
 from gossamer.transport.base import SECOND
 from gossamer.transport.identity import NodeId
 
@@ -68,8 +72,20 @@ class IdempotencyTable:
         self._waiting: dict[Slot, list[Asker]] = {}  # the keys under way, and the requests that wait for them
         self._all = _AnswerQueue()
         self._of: dict[NodeId, _AnswerQueue] = {}  # the same answers, by sender
+        self._scopes: dict[Slot, KeyScope] = {}  # of the keys that are under way or answered
+        self._senders: dict[tuple[KeyScope, str, str], NodeId] = {}  # the reverse, by scope, handler and key
         self._number = 0  # sequence number of the last answer
         self._forgotten: list[int] = []
+
+    def slot_of(self, sender: NodeId, handler: str, key: str, scope: KeyScope | None, now: int) -> Slot:
+        """Return the slot that this key has in ``scope``, or else the sender's own."""
+        if scope is not None:
+            self._expire(now)
+            sender = self._senders.get((scope, handler, key), sender)
+        return sender, handler, key
+
+    def scope_of(self, slot: Slot) -> KeyScope | None:
+        return self._scopes.get(slot)
 
     def answer(self, slot: Slot, now: int) -> bytes | None:
         """Return the stored answer, if there is one."""
@@ -83,9 +99,10 @@ class IdempotencyTable:
         """Whether ``begin`` was called for the key, and ``end`` not yet."""
         return slot in self._waiting
 
-    def begin(self, slot: Slot) -> None:
+    def begin(self, slot: Slot, scope: KeyScope | None = None) -> None:
         """Mark the key as under way. The caller must call ``end``, even after a failure."""
         self._waiting[slot] = []
+        self._add_scope(slot, scope)
 
     def join(self, slot: Slot, asker: Asker) -> bool:
         """Add a request to those that wait for the key. Return False if too many wait."""
@@ -102,7 +119,9 @@ class IdempotencyTable:
 
     def end(self, slot: Slot) -> list[Asker]:
         """End the run, and return the requests that wait for it. After a success, call ``keep`` first."""
-        return self._waiting.pop(slot)
+        waiting = self._waiting.pop(slot)
+        self._drop_scope(slot)
+        return waiting
 
     # -- answered ----------------------------------------------------------------------------------------------------
 
@@ -112,7 +131,7 @@ class IdempotencyTable:
         self.restore(self._number, slot, body, now + WINDOW_NS)
         return self._number
 
-    def restore(self, number: int, slot: Slot, body: bytes, until: int) -> None:
+    def restore(self, number: int, slot: Slot, body: bytes, until: int, scope: KeyScope | None = None) -> None:
         """Add an answer and evict what exceeds the limits. Answers must be added in the order of their numbers."""
         self._number = max(self._number, number)
         self.forget(slot)
@@ -121,6 +140,7 @@ class IdempotencyTable:
         held = self._of.setdefault(sender, _AnswerQueue())
         self._all.add(slot, answer)
         held.add(slot, answer)
+        self._add_scope(slot, scope)
         while (old := held.excess(SHARE)) is not None:
             self.forget(old)
         while (old := self._all.excess(1)) is not None:
@@ -135,12 +155,27 @@ class IdempotencyTable:
             if not held.slots:
                 del self._of[sender]
             self._forgotten.append(answer.number)
+            self._drop_scope(slot)
 
     def take_forgotten(self) -> list[int]:
         """Return the numbers of the answers that were forgotten since the last call."""
         forgotten = self._forgotten
         self._forgotten = []
         return forgotten
+
+    def _add_scope(self, slot: Slot, scope: KeyScope | None) -> None:
+        if scope is not None:
+            sender, handler, key = slot
+            self._scopes[slot] = scope
+            self._senders[scope, handler, key] = sender
+
+    def _drop_scope(self, slot: Slot) -> None:
+        """Remove the scope of a key that is neither under way nor answered."""
+        if slot in self._scopes and slot not in self._waiting and slot not in self._all.slots:
+            sender, handler, key = slot
+            scoped = self._scopes.pop(slot), handler, key
+            if self._senders.get(scoped) == sender:  # a restart may load a forgotten answer beside a later one
+                del self._senders[scoped]
 
     def _expire(self, now: int) -> None:
         while self._all.slots:

@@ -15,12 +15,14 @@ from gossamer.mesh.base.extensions import MANIFESTS
 from gossamer.mesh.messaging.calls.hooks import CallHooks
 from gossamer.mesh.messaging.content.guard import Guard
 from gossamer.mesh.messaging.content.handler import Handler
+from gossamer.mesh.messaging.content.metadata import KeyScope
 from gossamer.mesh.messaging.content.received import Message
-from gossamer.mesh.trust.policy import request_need
+from gossamer.mesh.trust.policy import Need, request_need
 from gossamer.mesh.trust.principal import Principal
 from gossamer.transport.identity import NodeId
 
 PROGRAM_REQUESTS = frozenset(name for manifest in MANIFESTS for name in manifest.program_requests)
+ACT_FOR_OTHERS = Need(None, "act for a task or a client")
 
 log = logging.getLogger("gossamer")
 
@@ -41,6 +43,13 @@ class Registry:
     def denial(self, sender: NodeId, name: str) -> AccessDenied | None:
         """Report and return the denial if ``sender`` may not call ``name``. The empty name stands for messages."""
         return None if self.guard is None else self.guard.denial(sender, request_need(name))
+
+    def trusted(self, sender: NodeId, scope: KeyScope | None) -> KeyScope | None:
+        """Return ``scope`` if ``sender`` could run that task or serve that client: it is a writer of the namespace."""
+        if scope is None or (guard := self.guard) is None:
+            return scope
+        needs = ACT_FOR_OTHERS, Need("namespace", scope.namespace)
+        return scope if all(guard.allows(sender, need) for need in needs) else None
 
     def is_for_mesh(self, name: str) -> bool:
         """Whether the requests called ``name`` count against the limits of the mesh, and not those of the program."""

@@ -4,6 +4,7 @@
     state   W3C tracestate, as it came
     by      keys of the nodes on whose behalf the sender acts, the first one first
     key     idempotency key
+    scope   the ``KeyScope`` of that key
     via     the brokers and meshes that a bridged message has passed; messages that it causes do not inherit it
     sent    the ``Envelope`` of a message; it is not inherited either
 
@@ -101,6 +102,13 @@ class Envelope(NamedTuple):
     priority: Literal["high", "normal", "low"] = "normal"
 
 
+class KeyScope(NamedTuple):
+    """A caller that can move between nodes: a task of ``namespace``, or a client. Its idempotency keys move with it."""
+
+    id: Annotated[bytes, Meta(min_length=ID_BYTES, max_length=ID_BYTES)]
+    namespace: Annotated[str, Meta(max_length=MORE_BYTES_MAX)] = "default"
+
+
 @dataclass(frozen=True, slots=True)
 class Context:
     """The immutable metadata that is sent with a body, such as its trace."""
@@ -112,6 +120,7 @@ class Context:
     is_recorded: bool = field(default=False, compare=False)
     via: str = ""
     envelope: Envelope | None = field(default=None, compare=False)
+    scope: KeyScope | None = None
 
     @property
     def about(self) -> bytes:
@@ -126,6 +135,8 @@ class Context:
             fields["by"] = [bytes(node) for node in self.on_behalf_of]
         if self.key:
             fields["key"] = self.key
+        if self.scope is not None:
+            fields["scope"] = self.scope
         if self.via:
             fields["via"] = self.via
         if (envelope := self.envelope) is not None:
@@ -136,7 +147,9 @@ class Context:
         return msgspec.msgpack.encode(fields) if fields else b""
 
     def _with_envelope(self, envelope: Envelope) -> Context:
-        return Context(self.trace, self.on_behalf_of, self.key, self.more, self.is_recorded, self.via, envelope)
+        return Context(
+            self.trace, self.on_behalf_of, self.key, self.more, self.is_recorded, self.via, envelope, self.scope
+        )
 
     def handed_on(self, sender: NodeId, rng: Random) -> Context:
         """Return the metadata for a call that is caused by this message from ``sender``. Raises ``ChainTooLong``."""
@@ -177,6 +190,7 @@ _state = msgspec.msgpack.Decoder(Annotated[str, Meta(max_length=STATE_CHARS_MAX)
 _key = msgspec.msgpack.Decoder(Annotated[str, Meta(max_length=KEY_CHARS_MAX)])
 _via = msgspec.msgpack.Decoder(Annotated[str, Meta(max_length=MORE_BYTES_MAX)])
 _envelope = msgspec.msgpack.Decoder(Envelope)
+_scope = msgspec.msgpack.Decoder(KeyScope)
 _by = msgspec.msgpack.Decoder(_Chain)
 
 
@@ -202,6 +216,7 @@ def read_about(about: bytes) -> Context:
             return Context(trace, is_recorded=is_recorded)
         by = _by.decode(fields.pop("by")) if "by" in fields else []
         key = _key.decode(fields.pop("key")) if "key" in fields else ""
+        scope = _scope.decode(fields.pop("scope")) if "scope" in fields else None
         via = _via.decode(fields.pop("via")) if "via" in fields else ""
         envelope = _envelope.decode(fields.pop("sent")) if "sent" in fields else None
     except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError, ValueError) as error:
@@ -209,7 +224,9 @@ def read_about(about: bytes) -> Context:
     more = tuple((name, bytes(raw)) for name, raw in sorted(fields.items())) if fields else ()
     if more and sum(len(raw) for _, raw in more) > MORE_BYTES_MAX:
         raise ValueRefused(f"unknown entries in a message's metadata may have at most {MORE_BYTES_MAX} bytes")
-    return Context(trace, tuple(map(NodeId, by)), key, more, is_recorded, via, envelope)
+    if by:
+        scope = None  # a handler has none of its own, but on a node of 0.8 it passes on that of its caller
+    return Context(trace, tuple(map(NodeId, by)), key, more, is_recorded, via, envelope, scope)
 
 
 class _OnlyEnvelope(msgspec.Struct):

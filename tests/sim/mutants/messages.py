@@ -220,8 +220,8 @@ def remembered_when_it_begins() -> Iterator[None]:
     """A key is answered, as far as the disk knows, from when its handler begins."""
     begin = IdempotencyTable.begin
 
-    def early(self: Any, slot: Any) -> None:
-        begin(self, slot)
+    def early(self: Any, slot: Any, scope: Any) -> None:
+        begin(self, slot, scope)
         self.answers.keep(slot, b"\xc0", lambda fault: None)
 
     def init(self: Any, *given: Any) -> None:
