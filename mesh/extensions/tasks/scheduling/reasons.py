@@ -125,7 +125,7 @@ class Reasons:
             case "canceled" if head.cleanup_state is not None:
                 return "its clean-up is running, or waits for an agent; `gossamer task cancel --force` skips it"
             case "failed" if head.cleanup_state is not None:
-                return "a thread of it still runs, and the undos wait for that"
+                return "a `once` or a thread of it still runs, and a retry or the undos wait for that"
             case "failed" | "canceled" if head.next_undo is not None:
                 return f"it is being undone, by {head.next_undo!r:.80}"
             case _ if head.is_held:
@@ -154,6 +154,8 @@ class Reasons:
 
     def _why_undoing(self, status: Status) -> str:
         undo = status.undos.pending[-1]
+        if not status.undos.started and status.owner.silent_at:
+            return "its undos begin when a worker that fell silent has answered or is retired, or after an hour"
         if not status.undos.started and status.child_records:
             return "its undos begin when its children have ended"
         reason = f"it is being undone, by {undo.name!r:.80} ({undo.id})"
