@@ -49,6 +49,7 @@ from gossamer.mesh.extensions.tasks.journal.errors import TookTooLong
 from gossamer.mesh.extensions.tasks.journal.large_values import large_of
 from gossamer.mesh.extensions.tasks.journal.operation_names import TIMER
 from gossamer.mesh.extensions.tasks.journal.status import Outcome, Status
+from gossamer.mesh.messaging.content.trace import enter_key_scope
 from gossamer.transport.tasks import OBSERVER, resolve_if_pending, start_later
 
 if TYPE_CHECKING:
@@ -235,6 +236,7 @@ class RunningAttempt:
     async def _call(self, function: Callable[..., Any], named: Mapping[str, Any]) -> Any:
         STEP.set(None)
         CURRENT_TRY.set(None)
+        enter_key_scope(f"task {self.status.id}".encode(), self.status.task.namespace)
         # Asyncio tasks that the function starts inherit this variable. They must not keep the attempt in memory.
         HOLDER.set(weakref.ref(self))
         if self._is_held(None):
