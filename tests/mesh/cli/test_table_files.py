@@ -569,7 +569,7 @@ async def test_an_import_into_a_stopped_directory_meets_no_node_and_replicates_l
 def stored_settings() -> dict[tuple[str, bytes], bytes]:
     with closing(SqliteStorage("data")) as storage:
         rows = {(table, key): value for table in ("node", "known") for key, value in storage.scan(table, b"")}
-    del rows["node", b"incarnation"]
+    del rows["node", b"incarnation"], rows["node", b"lineage"]
     return rows
 
 
