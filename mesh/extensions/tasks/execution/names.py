@@ -86,6 +86,10 @@ def _call_digests(function: CodeType) -> tuple[dict[int, bytes], frozenset[bytes
     return {2 * at: digests[span] for at, span in enumerate(spans) if span in digests}, frozenset(digests.values())
 
 
+def _is_similar(recorded_ms: int, duration_ms: int) -> bool:
+    return recorded_ms / JITTER_MAX <= duration_ms <= recorded_ms * JITTER_MAX
+
+
 class RecordedSleeps:
     """The sleeps without a name that have begun in earlier runs."""
 
@@ -211,7 +215,7 @@ class OperationNames:
         if operation not in status.timers.sleeps and operation not in status.outcomes:
             # A duration with jitter differs in each run, and the sleep would begin anew in each replay.
             similar = self._similar_sleep(step, site, duration_ms, status)
-            if similar is None and (finished := self._finished_sleep(step, site, seen, status)):
+            if similar is None and (finished := self._finished_sleep(step, site, duration_ms, seen, status)):
                 # It is not used up, since this sleep may have been added before it.
                 return finished
             operation = similar or operation
@@ -282,11 +286,11 @@ class OperationNames:
         timers = self._recorded_sleeps.candidates(step, site)
         while timers and self._is_taken(TIMER + timers[0].name):
             timers.popleft()
-        if timers and timers[0].duration_ms / JITTER_MAX <= duration_ms <= timers[0].duration_ms * JITTER_MAX:
+        if timers and _is_similar(timers[0].duration_ms, duration_ms):
             return TIMER + timers[0].name
         return None
 
-    def _finished_sleep(self, step: str, site: SleepSite, seen: int, status: Status) -> str | None:
+    def _finished_sleep(self, step: str, site: SleepSite, duration_ms: int, seen: int, status: Status) -> str | None:
         """Return the next finished sleep that ran alone, if this one may be it with another duration."""
         if self._finished_sleeps is None:
             sleeps = (
@@ -295,8 +299,11 @@ class OperationNames:
             self._finished_sleeps = sorted((status.outcomes[name].position, name) for name in sleeps)
         overlapping = status.operations.calls.get(step.removeprefix("in/"), {})
         for _, name in self._finished_sleeps[bisect_left(self._finished_sleeps, (seen + 1, "")) :]:
-            is_in_step = name.rsplit("/", 2)[0] == TIMER + step
-            is_at_place = name in status.timers.sleeps and site.has_begun(status.timers.sleeps[name])
+            recorded_step, recorded_ms, _ = name.rsplit("/", 2)
+            is_in_step = recorded_step == TIMER + step
+            timer = status.timers.sleeps.get(name)
+            # A short sleep records no site.
+            is_at_place = _is_similar(int(recorded_ms), duration_ms) if timer is None else site.has_begun(timer)
             is_free = name not in overlapping and name not in self.repeated and not self._is_taken(name)
             if is_in_step and is_free and (is_at_place or status.call_records.has_deploy):
                 return name

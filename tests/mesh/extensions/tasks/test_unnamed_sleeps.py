@@ -71,6 +71,7 @@ comment_counts = st.tuples(*3 * [st.integers(0, 2)])  # above one statement, in 
 @example([(SLEEP, (0, 1, 1)), (SLEEP, (0, 0, 0))], 15)  # the first moves to the line of the second
 @example([(SHORT, (1, 0, 2)), (SLEEP, (0, 0, 0)), (LOOP, (0, 0, 0))], 13)
 @example([(SLEEP, (0, 1, 2)), (BOTH, (2, 0, 2))], 7)
+@example([(SHORT, (0, 0, 0)), (FIXED, (0, 0, 0)), (BOTH, (0, 1, 0))], 20)  # a short one records no site
 def test_comments_and_restarts_do_not_change_when_a_task_ends(program, restart_s: int) -> None:
     versions = [
         [line for statement, counts in program for line in [*counts[version] * [COMMENT], statement]]
