@@ -121,6 +121,7 @@ class Delivery:
         self.listeners: dict[str, Callable[[NodeId, bytes], object]] = {}  # of extensions, by the name of a ``Note``
         self._drop = drop
         self._guard = registry.guard
+        self.registry = registry
         self._env = env
         self._me = identity.id
         self._has_disk = durable

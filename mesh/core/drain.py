@@ -67,6 +67,8 @@ class Drain:
 
     async def arrivals(self, timeout_s: float) -> None:
         """Wait for a round trip on each link. The answer arrives behind all that the peer has written before."""
+        if not self._runtime.delivery.registry.has_program_handlers:
+            return  # nothing would handle what is on its way
         table = self._runtime.stack.swim.table
         number = FIRST_NUMBER - 1
         links = list(self._runtime.dialer.links.values())

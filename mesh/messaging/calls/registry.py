@@ -51,6 +51,10 @@ class Registry:
         needs = ACT_FOR_OTHERS, Need("namespace", scope.namespace)
         return scope if all(guard.allows(sender, need) for need in needs) else None
 
+    @property
+    def has_program_handlers(self) -> bool:
+        return bool(self.on_message) or any(name not in self.hooks.own for name in list(self.by_name))
+
     def is_for_mesh(self, name: str) -> bool:
         """Whether the requests called ``name`` count against the limits of the mesh, and not those of the program."""
         return name in self.hooks.own and name not in PROGRAM_REQUESTS
