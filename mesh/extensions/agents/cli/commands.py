@@ -212,7 +212,7 @@ def agents(
          "state": row["state"] if row["ready"] or row["state"] != "active" else "not ready"}
         for row in rows
     ]  # fmt: skip
-    problem = ("problem",) if any(row.get("problem") for row in rows) else ()
+    problem = ("problem",) if any(row["problem"] for row in rows) else ()
     Output(json=as_json).table(
         shown, ("name", "node", "state", "callers", "capabilities", "tasks", "version", *problem), full=rows
     )
@@ -227,7 +227,7 @@ def _version_of(agent: dict[str, Any]) -> str:
         text = ", ".join(f"{name} {version}" for name, version in versions.items())
     else:
         text = next(iter(versions.values()), "")
-    return version_label(text, agent.get("folder_version", "")).strip()
+    return version_label(text, agent["folder_version"]).strip()
 
 
 @command()
@@ -238,7 +238,7 @@ def pool(action: str, namespace: str, data: Path | None, mesh: str | None, as_js
     """List the capabilities of all agents: how many offer each, their load and their versions."""
     with client_of(data, mesh) as client:
         rows = client.ask("pools", namespace=namespace)
-    shown = [{**row, "versions": _versions_in_pool(row.get("versions", {}))} for row in rows]
+    shown = [{**row, "versions": _versions_in_pool(row["versions"])} for row in rows]
     Output(json=as_json).table(shown, ("capability", "size", "ready", "running", "free", "versions"), full=rows)
 
 

@@ -194,7 +194,7 @@ def submit(
                 f"the task's parameter types are not known, so the arguments are {to_json(arguments.value):.200}",
                 f"if that is wrong, give them as JSON, and cancel this one: gossamer task cancel {found['id']}",
             )
-        if found.get("copies") == 1 and not target.out.json:
+        if found["copies"] == 1 and not target.out.json:
             complain("only one member has this task on disk", "the task is replicated when other members are reachable")
         return _watch(client, target.out, found["id"], 0) if is_watched else 0
 
@@ -293,7 +293,6 @@ def answer(
     from gossamer.mesh.cli.input.spelling import choices
     from gossamer.mesh.control.errors import Misused, Refused
     from gossamer.mesh.extensions.agents.cli.schemas import Expected
-    from gossamer.mesh.extensions.tasks.cli.task_details import open_questions
     from gossamer.mesh.extensions.tasks.journal.accepted_answers import accepted_answers
 
     if not words and not files:
@@ -301,8 +300,8 @@ def answer(
     given = read_input(words, files)
     with target.connect() as client:
         shown = _ask(client, "task-show", id=id)
-        questions = open_questions(shown)
-        asked = next((each for each in questions if question in (None, each["name"], each.get("text"))), {})
+        questions = shown["questions"]
+        asked = next((each for each in questions if question in (None, each["name"], each["text"])), {})
         expected = Expected.of(asked.get("schema"))
         try:
             reading = given.as_answer(expected, f"the question {asked.get('name', question)!r}")
@@ -310,7 +309,7 @@ def answer(
             if expected.is_known:
                 misused.remedy += f"; the question accepts {accepted_answers(asked['schema'])}"
             raise
-        name = asked["name"] if "schema" in asked else question  # the value was read for this question
+        name = asked.get("name", question)  # the value was read for this question
         try:
             found = _ask(client, "task-answer", id=shown["id"], value=reading.value, question=name, by=by)
         except Refused as refused:
@@ -320,7 +319,7 @@ def answer(
     for warning in reading.warnings:
         complain(*warning)
     text = "answered"
-    if found.get("questions"):
+    if found["questions"]:
         text += f" {found['answered']!r}; still open: {', '.join(repr(each['name']) for each in found['questions'])}"
     target.out.value(found, escape(text))
 
@@ -345,7 +344,7 @@ def signal(
     given = read_input(words, files) if words or files else None
     with target.connect() as client:
         shown = _ask(client, "task-show", id=id)
-        awaited = shown.get("awaited_signals", {})
+        awaited = shown["awaited_signals"]
         reading = (
             Reading(None) if given is None else given.as_answer(Expected.of(awaited.get(name)), f"the signal {name!r}")
         )
@@ -407,7 +406,7 @@ def resolve(
     with target.connect() as client:
         reading = Reading(None)
         if result is not None:
-            schemas = _ask(client, "task-show", id=id).get("result_schemas", {})
+            schemas = _ask(client, "task-show", id=id)["result_schemas"]
             reading = read_result(result, schemas.get(step), step)
         found = _ask(client, "task-resolve", id=id, step=step, result=reading.value, run_again=run_again, by=by)
     for warning in reading.warnings:
@@ -488,10 +487,10 @@ def _add_command(name: str, text: str, done: str, *flags: click.Option) -> None:
     @_by
     @_target_options
     def send(ids: tuple[str, ...], by: str, target: Target, **selection: Any) -> int:
-        fields = {"force": True} if selection.pop("force", False) else {}
+        force = selection.pop("force", False)
         if _is_for_many(ids, selection):
-            return _command_many(name, ids, selection, by, target, **fields)
-        found = target.ask("task-wish", id=ids[0], want=name, by=by, **fields)
+            return _command_many(name, ids, selection, by, target, force=force)
+        found = target.ask("task-wish", id=ids[0], want=name, by=by, force=force)
         target.out.value(found, done)
         return 0
 

@@ -24,7 +24,7 @@ def select(client: Any, want: str, filters: Filters) -> list[str]:
         states = filters.states or (() if filters.is_held else ("failed",))
         rows = _without_children(fetch(client, replace(filters, states=states)), filters)
     elif want == "resume":
-        rows = [row for row in fetch(client, replace(filters, is_open=True)) if _is_paused(row)]
+        rows = [row for row in fetch(client, replace(filters, is_open=True)) if row["pause_requested"]]
     else:
         rows = fetch(client, replace(filters, is_open=True, is_held=filters.is_held or want == "accept"))
     if rows:
@@ -37,17 +37,13 @@ def select(client: Any, want: str, filters: Filters) -> list[str]:
     return [row["id"] for row in reversed(rows)]
 
 
-def _is_paused(row: dict[str, Any]) -> bool:
-    return bool(row["state"] == "paused" or row.get("pause_requested"))
-
-
 def _without_children(rows: list[dict[str, Any]], filters: Filters) -> list[dict[str, Any]]:
     """Leave out child tasks: a parent retries those that it needs, and may have handled the failure of the others."""
     ids = {row["id"] for row in rows}
-    tops = [row for row in rows if row.get("parent") not in ids]
+    tops = [row for row in rows if row["parent"] not in ids]
     if filters.name is not None:
         return tops
-    roots = [row for row in tops if not row.get("parent")]
+    roots = [row for row in tops if not row["parent"]]
     if len(roots) < len(tops):
         complain(f"left out: {_tasks(len(tops) - len(roots))} whose parent is not retried", "--name includes them")
     return roots

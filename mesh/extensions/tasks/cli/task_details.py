@@ -46,11 +46,11 @@ def print_details(out: Output, task: dict[str, Any], options: list[str]) -> None
             continue
         if field == "attempts":
             value = "; ".join(each["error"] for each in value)
-            if value == task.get("error"):
+            if value == task["error"]:
                 continue
         if field in ("error", "attempts"):
             value = value.replace(RETRY_IN_PYTHON, "")
-        elif field == "state" and task.get("provisional"):
+        elif field == "state" and task["provisional"]:
             value = f"{value} (provisional: {PROVISIONAL})"
         elif field == "queued_signals":
             field = "signals"
@@ -68,29 +68,29 @@ def print_details(out: Output, task: dict[str, Any], options: list[str]) -> None
     def suggest(verb: str, *words: str) -> None:
         out.note(" " * INDENT + escape(shlex.join(["gossamer", "task", verb, task["id"], *words, *options])))
 
-    for question in open_questions(task):
-        _print_field(out, "question", question.get("text", question["name"]))
+    for question in task["questions"]:
+        _print_field(out, "question", question["text"])
         if question["data"] is not None:
             _print_field(out, "data", question["data"])
         suggest("answer", "VALUE", "--question", question["name"])
-    for name in task.get("awaited_signals", ()):
+    for name in task["awaited_signals"]:
         _print_field(out, "signal", f"it waits for {name!r}")
         suggest("signal", name, "VALUE")
-    for step in task.get("unresolved", ()):
+    for step in task["unresolved"]:
         _print_field(out, "unresolved", f"{step!r} began and has no result. Check whether it had its effect, then:")
         suggest("resolve", step, "--result", "VALUE")
         suggest("resolve", step, "--run-again")
 
 
 def _print_undos(out: Output, task: dict[str, Any]) -> None:
-    undos = task.get("undos", [])
+    undos = task["undos"]
     if undos and task["state"] != "completed":
         out.table([{**undo, "undo": undo["name"]} for undo in undos[:LINES_MAX]], ("undo", "task", "id", "state"))
         out.note(f"({len(undos) - LINES_MAX} more; --json prints all)" if len(undos) > LINES_MAX else "")
 
 
 def _print_running(out: Output, task: dict[str, Any]) -> None:
-    running = task.get("running", [])
+    running = task["running"]
     if running is None:
         text = f"not known, since {task['node']} does not report it. It may be blocked"
         _print_field(out, "running", text)
@@ -100,12 +100,6 @@ def _print_running(out: Output, task: dict[str, Any]) -> None:
             text = f"the {step['kind']} {step['name']!r}, for {duration(step['duration_ms'])}"
         stack = step["stack"] if number < STACKS_MAX else ""
         _print_field(out, "running", f"{text}\n{stack}".rstrip())
-
-
-def open_questions(task: dict[str, Any]) -> list[dict[str, Any]]:
-    """Return the open questions in an answer to ``task-show``."""
-    only = [] if task["question"] is None else [{"name": task["question"], "data": task["data"]}]
-    return list(task.get("questions", only))
 
 
 def _print_field(out: Output, field: str, value: Any) -> None:
@@ -123,7 +117,7 @@ def _shortened(value: Any) -> str:
 
 
 def print_history(out: Output, task: dict[str, Any]) -> None:
-    timeline = task.get("timeline", [])
+    timeline = task["timeline"]
     if not timeline:
         return
     shown = timeline if len(timeline) <= LINES_MAX else timeline[:1] + timeline[1 - LINES_MAX :]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from datetime import datetime
 from typing import Any, get_args
 
@@ -13,7 +13,7 @@ import click
 from gossamer.mesh.cli.input.spelling import choices, nearest
 from gossamer.mesh.cli.output.printer import Output, complain
 from gossamer.mesh.control.connection import TASK_WAIT_S
-from gossamer.mesh.extensions.tasks.journal.head import ENDED, State
+from gossamer.mesh.extensions.tasks.journal.head import State
 
 TERMINAL_ROWS = 50  # about one screen; programs that read a pipe or JSON get all rows
 TERMINAL_ID_CHARS = 10  # commands take the beginning of an id; among a million tasks this one is unique enough
@@ -50,35 +50,19 @@ class Filters:
     limit: int | None = None
 
     @property
-    def searches(self) -> dict[str, Any]:
-        """Those of the given filters that only the node can apply."""
-        given = {"is_held": self.is_held or None, "key": self.key, "argument": self.argument}
-        return {name: value for name, value in given.items() if value is not None}
-
-    @property
     def requests(self) -> list[dict[str, Any]]:
         """The fields of one "task-list" for each state. A node cannot filter by version, so it must not truncate the
         list before that."""
         limit = self.limit if self.version is None else None
-        fields: dict[str, Any]
-        fields = {"name": self.name, "namespace": self.namespace, "since_ms": self.since_ms, "limit": limit}
-        fields |= self.searches
-        if self.argument is not None and self.limit is None:
-            fields["searches_all"] = True
-        return [{**fields, "state": each} for each in self.states] or [{**fields, "is_open": self.is_open}]
+        fields = asdict(self) | {"limit": limit, "searches_all": self.limit is None}
+        del fields["states"], fields["version"]
+        return [{**fields, "state": state} for state in self.states or (None,)]
 
     def apply(self, *answers: dict[str, Any]) -> tuple[list[dict[str, Any]], bool]:
         """Return the rows to show, and whether the limit left some out."""
         newest = {row["id"]: row for found in answers for row in found["tasks"]}
-        wanted = {"name": self.name, "namespace": self.namespace, "version": self.version}
-        rows = [
-            row
-            for row in sorted(newest.values(), key=lambda row: -row["at_ms"])
-            if all(each in (None, row[field] or "") for field, each in wanted.items())
-            and (not self.states or row["state"] in self.states)
-            and not (self.is_open and row["state"] in ENDED)
-            and (self.since_ms is None or row["at_ms"] >= self.since_ms)
-        ]
+        rows = [row for row in newest.values() if self.version in (None, row["version"] or "")]
+        rows.sort(key=lambda row: -row["at_ms"])
         shown = rows[: self.limit]
         return shown, len(shown) < len(rows) or any(found.get("has_more") for found in answers)
 

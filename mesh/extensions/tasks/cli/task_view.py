@@ -36,10 +36,10 @@ class TaskView:
         if self._out.json:
             self._out.value(event)
             return
-        for step, _ in event.get("voided", ()):
+        for step, _ in event["voided"]:
             self._say(escape(f"(the earlier output of the step {step!r} is void)"))
         state, node = event["state"], escape(event["node"])
-        text = show_lines(str(event.get("question") or event["text"])).replace("\n", "\n  ")
+        text = show_lines(str(event["question"] or event["text"])).replace("\n", "\n  ")
         if self._bar is not None:
             self._bar.update(0, completed=event["progress"], state=state, text=text.partition("\n")[0])
         if event["value"] is not None and state == "processing":
@@ -50,7 +50,7 @@ class TaskView:
             self._say(f"{state}{where}{percent}{f': {text}' if text else ''}")
             if event["value"] is not None:
                 self._say(show_lines(event["value"]))
-        if event.get("provisional"):
+        if event["provisional"]:
             self._say(f"provisional: {PROVISIONAL}")
         self._shown = state, text, node
 

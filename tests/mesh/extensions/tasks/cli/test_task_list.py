@@ -50,8 +50,8 @@ def test_states() -> None:
 
 
 def test_the_list_is_filtered_and_then_cut() -> None:
-    for limit, ids, has_more in ((2, ["t1", "t3"], True), (3, ["t1", "t3", "t5"], False)):
-        rows, is_cut = Filters(states=("failed",), since_ms=NOW_MS - 5000, limit=limit).apply({"tasks": ROWS})
+    for limit, ids, has_more in ((1, ["t1"], True), (2, ["t1", "t4"], False)):
+        rows, is_cut = Filters(version="1", limit=limit).apply({"tasks": ROWS[3:6]}, {"tasks": ROWS[:3]})
         assert ([each["id"] for each in rows], is_cut) == (ids, has_more)
 
 
