@@ -66,13 +66,5 @@ class Answer(msgspec.Struct, array_like=True, frozen=True):
     is_reserved: bool = False  # with FULL: the agent will keep a slot from a job for a starved caller
 
 
-_PLAIN_ASK_FIELDS = Ask.__struct_fields__.index("acting_for")  # only clients, steps and jobs need the later ones
-_PLAIN_ANSWER_FIELDS = Answer.__struct_fields__.index("job_calls")
-
-
 def as_body(message: Ask | Answer) -> list[Any]:
-    fields = list(msgspec.structs.astuple(message))
-    if isinstance(message, Answer):
-        is_plain = not message.job_calls and message.rate_limit_s is None and not message.is_reserved
-        return fields[:_PLAIN_ANSWER_FIELDS] if is_plain else fields
-    return fields if message.acting_for or message.is_in_step or message.is_in_job else fields[:_PLAIN_ASK_FIELDS]
+    return list(msgspec.structs.astuple(message))

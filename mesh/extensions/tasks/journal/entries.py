@@ -441,12 +441,6 @@ class UndoRecorded(JournalEntry, frozen=True, tag="undo"):
     trace: str
 
 
-class UndoAwaited(JournalEntry, frozen=True, tag="undo awaited"):
-    """``ctx.undo`` has waited for an upgrade of other members. Stored journals may have it, and nothing writes it."""
-
-    obstacle: str  # as text for people
-
-
 class UndoStarted(JournalEntry, frozen=True, tag="undo started"):
     """The task of an undo is about to be created, unless it exists."""
 
@@ -737,15 +731,7 @@ _decode = msgspec.msgpack.Decoder(reduce(or_, _KINDS)).decode
 
 def encode(value: Any) -> bytes:
     """Encode an entry, a part of one, or a head."""
-    # The defaults of the last fields are left out, so the usual entry has the same bytes as in format 3.
-    if type(value) is StepCompleted and value.reading == "strict":
-        omitted = 1
-    elif type(value) is Submitted and not (value.key_search or value.start_delay_ms or value.preference or value.role):
-        omitted = 4
-    else:
-        return _encode(value)
-    fields = msgspec.structs.astuple(value)[:-omitted]
-    return _encode((value.__struct_config__.tag, *fields))
+    return _encode(value)
 
 
 def decode(body: bytes) -> JournalEntry | None:

@@ -73,7 +73,6 @@ from gossamer.mesh.extensions.tasks.journal.entries import (
     TimersPassed,
     TimerStarted,
     TryFailed,
-    UndoAwaited,
     UndoEnded,
     UndoRecorded,
     UndoStarted,
@@ -244,8 +243,6 @@ def _apply(status: Status, entry: JournalEntry | None) -> None:
         case UndoRecorded():
             status.undos.add(entry)
             _settle(status, entry.operation, entry)
-        case UndoAwaited():
-            status.undos.obstacle = entry.obstacle
         case KeyAwaited():
             status.submission.key_obstacle = entry.obstacle
         case KeySettled():

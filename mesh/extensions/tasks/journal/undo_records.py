@@ -16,13 +16,11 @@ class UndoRecords:
     pending: list[UndoRecorded] = field(default_factory=list)  # a stack of those that are neither ended nor discarded
     started: str = ""  # the last one whose task may exist
     ends: dict[str, UndoEnded] = field(default_factory=dict)
-    obstacle: str = ""  # see ``UndoAwaited``
 
     def add(self, entry: UndoRecorded) -> None:
         self.recorded[entry.id] = entry
         self.calls.add((entry.operation, entry.fingerprint))
         self.pending.append(entry)
-        self.obstacle = ""
 
     def is_next(self, id: str) -> bool:
         return bool(self.pending) and self.pending[-1].id == id

@@ -87,8 +87,6 @@ class Reasons:
                 return "it is ready to continue, and waits for a free slot of its agent on its node, or a rate limit"
             case "processing" | "scheduled" if status.submission.key_obstacle:
                 return f"a `once` or a child waits until its key is settled: {status.submission.key_obstacle}"
-            case "processing" | "scheduled" if status.undos.obstacle and status.owner.is_backing_off:
-                return status.undos.obstacle
             case _ if status.is_undoing:
                 return self._why_undoing(status)
             case "processing" if status.is_joining and not status.owner.is_busy:
