@@ -192,8 +192,7 @@ class Work:
 
         ``priority`` is "high", "normal" or "low", and decides which waiting task starts next.
 
-        An empty ``key`` is usually a missing value, so a client, and the submission of a function, raise
-        ``ValueError``. A node that submits by name logs a warning, and treats it as a key.
+        An empty ``key`` is usually a missing value, so it raises ``ValueError``.
         """
         return await self._tasks("submit").submit(
             name, arguments, key=key, namespace=namespace, priority=priority, ttl=ttl, version=version, about=about,

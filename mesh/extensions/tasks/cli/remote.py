@@ -16,10 +16,8 @@ from gossamer.mesh.extensions.tasks.client import RemoteTasks
 from gossamer.mesh.extensions.tasks.control import TaskChange
 
 
-async def _change(do: str, kind: type[TaskChange], client: Client, fields: dict[str, Any]) -> Any:
+async def _change(kind: type[TaskChange], client: Client, fields: dict[str, Any]) -> Any:
     connection = client._connection()
-    if fields.get("key") == "":  # a client refuses the empty key, which a command accepts
-        return await connection.ask(NamedRequest(fields, do=do))
     change = requests.decode_as(pack(fields), kind)
     session = await connection.session()
     by = connection.members[str(session.link.peer)].name
@@ -42,6 +40,6 @@ async def _watch(client: Client, fields: dict[str, Any]) -> AsyncGenerator[Any, 
 _REQUESTS = requests.requests_in((TaskChange.__module__,))
 
 REMOTE = Remote(
-    answers={do: partial(_change, do, kind) for do, kind in _REQUESTS.items() if issubclass(kind, TaskChange)},
+    answers={do: partial(_change, kind) for do, kind in _REQUESTS.items() if issubclass(kind, TaskChange)},
     streams={"task-watch": _watch},
 )

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from datetime import datetime, timedelta
-from functools import cache
 from typing import Any, NamedTuple
 
 import msgspec
@@ -12,7 +11,6 @@ import msgspec
 from gossamer.crdt.typed.fields import has_fields
 from gossamer.crdt.typed.hints import Unresolved
 from gossamer.mesh.base.durations import positive_seconds, seconds
-from gossamer.mesh.base.loggers import escaping_logger
 from gossamer.mesh.extensions.agents.parameters import ArgumentsRefused
 from gossamer.mesh.extensions.agents.records import check_word
 from gossamer.mesh.extensions.records.wire import Place
@@ -23,8 +21,6 @@ from gossamer.mesh.messaging.content.spans import parent_text
 
 VERSION_CHARS_MAX = 64
 SIGNAL_CHARS_MAX = 200
-
-log = escaping_logger("gossamer.tasks")
 
 
 class Plan(msgspec.Struct, frozen=True, array_like=True):
@@ -104,12 +100,8 @@ def prepare(
     With ``is_checked_later``, the caller uses ``check_arguments`` itself.
     """
     stored = encoded(arguments, "the arguments")
-    if key == "":
-        # An empty key is usually a missing value. Programs that submit by name may rely on it, so that case
-        # only gets a warning.
-        if callable(task) or id is not None:
-            raise ValueError("the key is empty, so all such submissions would be one task: pass `key=None` for no key")
-        _warn_of_empty_key()
+    if key == "":  # usually a missing value
+        raise ValueError("the key is empty, so all such submissions would be one task: pass `key=None` for no key")
     if version is not None:
         version = str(version) or None
     is_exclusive = None
@@ -179,11 +171,6 @@ def check_arguments(task: str | Callable[..., Any], arguments: Any, submission: 
             values.check_arguments(arguments, submission.stored, function.parameters)
         except (ArgumentsRefused, values.ValueUnfit) as wrong:
             raise UnfitValue(f"the arguments of the task {submission.name!r}", str(wrong)) from None
-
-
-@cache
-def _warn_of_empty_key() -> None:
-    log.warning('`key=""` is a key like any other, so all such submissions are one task: pass `key=None` for no key')
 
 
 def check_signal_name(name: str) -> None:

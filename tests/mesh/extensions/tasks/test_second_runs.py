@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import runpy
 from contextlib import suppress
 from typing import Any
 
@@ -235,12 +234,9 @@ def test_a_function_without_a_version_runs_itself(world: World) -> None:
     assert [world.run(world.run(node.node.submit(each)).result()) for each in (first, "r")] == [0, 10]
 
 
-def test_an_empty_key_is_refused_where_no_release_took_it(caplog: pytest.LogCaptureFixture) -> None:
-    prepare = runpy.run_path(submission.__file__)["prepare"]  # a copy that has not warned yet
-    assert [prepare("job", key="")[0].key for _ in range(2)] == ["", ""]
-    assert caplog.text.count("key=None") == 1
+def test_an_empty_key_is_refused() -> None:
     with pytest.raises(ValueError, match="the key is empty"):
-        submission.prepare("job", key="", id="of a client")
+        submission.prepare("job", key="")
 
 
 def test_a_handle_has_a_name_and_explains_bad_input(world: World) -> None:
