@@ -8,6 +8,7 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import suppress
 from typing import Any
 
+from gossamer.crdt.typed.plain import plain
 from gossamer.mesh.base.errors import AnswerLost
 from gossamer.mesh.control.client.connection import Connection
 from gossamer.mesh.control.mesh_requests import from_plain
@@ -17,7 +18,6 @@ from gossamer.mesh.extensions.agents.control import Call, CallStream, Turn
 from gossamer.mesh.extensions.agents.conversation import Conversation
 from gossamer.mesh.extensions.agents.extension import matching
 from gossamer.mesh.extensions.agents.large_values import within_limit
-from gossamer.mesh.extensions.agents.parameters import plain
 from gossamer.mesh.extensions.agents.records import AgentRecord
 from gossamer.mesh.extensions.agents.results import as_type
 from gossamer.mesh.messaging.content.spans import parent_text

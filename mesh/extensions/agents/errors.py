@@ -12,8 +12,6 @@ from gossamer.mesh.base.errors import MeshError
 from gossamer.transport.identity import NodeId
 from gossamer.transport.system import wall_s
 
-__all__ = ["NoProvider", "ProvidersBusy", "QuotaExceeded", "UnexpectedResult"]
-
 
 class RetryAfter(TryAgain):
     """Raise this in a step to set the pause before its next try to ``seconds``, as a `Retry-After` header asks.

@@ -15,16 +15,14 @@ from msgspec import UNSET
 from gossamer.crdt.typed.argument_schema import completed
 from gossamer.crdt.typed.constraints import is_pydantic_field
 from gossamer.crdt.typed.conversion import Mismatch
-from gossamer.crdt.typed.converter import Converter, converter_of, schema_of
+from gossamer.crdt.typed.converter import Converter, converter_of
 from gossamer.crdt.typed.differences import Difference, differences
 from gossamer.crdt.typed.fields import fields_of, is_structure, keys_of
 from gossamer.crdt.typed.hints import field_types
-from gossamer.crdt.typed.plain import SCALARS, plain
+from gossamer.crdt.typed.plain import SCALARS
 from gossamer.crdt.typed.schema import default_keyword
 from gossamer.crdt.typed.schema_reader import PARAMETERS
 from gossamer.mesh.extensions.agents.call import Call
-
-__all__ = ["ArgumentsRefused", "Parameters", "plain", "schema_of"]  # the last two were once defined here
 
 _STREAMS = (abc.AsyncIterator, abc.AsyncIterable, abc.AsyncGenerator)
 

@@ -33,8 +33,6 @@ from gossamer.transport.system.console import relay_environment
 from gossamer.transport.system.processes import ChildProcess
 from gossamer.transport.system.service_manager import child_environment, send_reload_signal
 
-__all__ = ["Crew", "Member", "Role", "read_crew", "run"]
-
 DATA_VARIABLE = "GOSSAMER_DATA"
 RESTART_MIN_S, RESTART_MAX_S = 1.0, 30.0  # wait before a restart, doubled each time; a run of RESTART_MAX_S resets it
 LAST_LINES_S = 1.0  # for the output of a process that has ended: a child of it may keep the pipe open

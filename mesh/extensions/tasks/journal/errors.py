@@ -224,24 +224,3 @@ class NotAsked(MeshError):
         super().__init__(f"the task {task} rejected the answer: {why}; nothing changed")
         self.task = task
         self.why = why
-
-
-__all__: list[str] = [
-    "AlreadyAnswered",
-    "Fatal",
-    "KeyTaken",
-    "NameInUse",
-    "NotAsked",
-    "NotAwaited",
-    "NotUncertain",
-    "SignalsFull",
-    "TaskCanceled",
-    "TaskFailed",
-    "TaskOver",
-    "TasksFull",
-    "TooFewCopies",
-    "TookTooLong",
-    "Uncertain",
-    "UnfitValue",
-    "UnknownTask",
-]

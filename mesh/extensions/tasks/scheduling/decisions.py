@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from gossamer.mesh.extensions.tasks.journal.entries import Ended
 from gossamer.mesh.extensions.tasks.journal.errors import NOW_PRIVATE
 from gossamer.mesh.extensions.tasks.journal.head import ENDED, Head, decode_head
-from gossamer.mesh.extensions.tasks.journal.status import FAILED_KEEP_MS, KEEP_MS
+from gossamer.mesh.extensions.tasks.journal.status import KEEP_MS
 
 DEATHS_MAX = 3  # owners that may die while they run a task, without any progress in between
 SILENCES_MAX = 10  # the same for owners that fell silent and returned: the task may block their event loop
@@ -157,7 +157,7 @@ def _decide_ended(head: Head, known: Situation) -> Decision:
     seal_ms = head.ended_ms or 0
     if head.state == "failed" or head.is_resumable:
         # A sealed record takes no entries, so the task could not be retried.
-        seal_ms += head.keep_ms or FAILED_KEEP_MS
+        seal_ms += head.keep_ms or KEEP_MS
     if known.now_ms < seal_ms:
         return Wait(seal_ms)
     # A second end only seals the record. The outcome remains that of the first.

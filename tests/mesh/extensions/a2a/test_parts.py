@@ -19,10 +19,11 @@ from google.protobuf.json_format import MessageToJson, Parse
 from google.protobuf.struct_pb2 import Value
 
 from gossamer import Part
+from gossamer.crdt.typed.converter import schema_of
 from gossamer.crdt.typed.plain import plain as as_plain
 from gossamer.mesh.extensions.a2a.parts import from_a2a, to_a2a
 from gossamer.mesh.extensions.agents.large_values import VALUE_BYTES_MAX
-from gossamer.mesh.extensions.agents.parameters import Parameters, schema_of
+from gossamer.mesh.extensions.agents.parameters import Parameters
 from gossamer.mesh.extensions.agents.results import marked
 from gossamer.mesh.extensions.gateway.base.values import NoParameter, to_arguments, to_json, to_reply, with_parts
 from gossamer.mesh.extensions.http.numbers import may_be_rounded

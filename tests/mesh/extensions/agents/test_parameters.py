@@ -11,7 +11,8 @@ import msgspec
 import pytest
 
 from gossamer import Call
-from gossamer.mesh.extensions.agents.parameters import ArgumentsRefused, Parameters, plain
+from gossamer.crdt.typed.plain import plain
+from gossamer.mesh.extensions.agents.parameters import ArgumentsRefused, Parameters
 
 CALL = Call(None, 0.0)  # type: ignore[arg-type]
 

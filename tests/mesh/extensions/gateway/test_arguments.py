@@ -21,11 +21,12 @@ from google.protobuf.json_format import MessageToDict, ParseDict
 from jsonschema import Draft202012Validator
 
 from gossamer import Agent, Part
+from gossamer.crdt.typed.converter import schema_of
 from gossamer.crdt.typed.plain import plain
 from gossamer.mesh.extensions.a2a.parts import EXACT, from_a2a, to_a2a
 from gossamer.mesh.extensions.a2a.replies import ReplyBuilder
 from gossamer.mesh.extensions.a2a.request_info import arguments_for
-from gossamer.mesh.extensions.agents.parameters import Parameters, schema_of
+from gossamer.mesh.extensions.agents.parameters import Parameters
 from gossamer.mesh.extensions.agents.records import Capability
 from gossamer.mesh.extensions.gateway.base.external_functions import add_function
 from gossamer.mesh.extensions.gateway.base.mesh_access import offers_of

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from gossamer import Agent, TaskContext, register_type
-from gossamer.crdt.typed.converter import forget_converters
+from gossamer.crdt.typed.converter import forget_converters, schema_of
 from gossamer.crdt.typed.custom import REGISTERED
-from gossamer.mesh.extensions.agents.parameters import ArgumentsRefused, Parameters, schema_of
+from gossamer.mesh.extensions.agents.parameters import ArgumentsRefused, Parameters
 from gossamer.mesh.extensions.blobs.blobs import BlobRef
 from gossamer.mesh.extensions.tasks.journal.values import (
     ValueUnfit,

@@ -12,9 +12,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from gossamer.crdt.typed.converter import schema_of
+from gossamer.crdt.typed.plain import plain
 from gossamer.mesh.extensions.agents.cli.arguments import Input
 from gossamer.mesh.extensions.agents.cli.schemas import Expected
-from gossamer.mesh.extensions.agents.parameters import ArgumentsRefused, Parameters, plain, schema_of
+from gossamer.mesh.extensions.agents.parameters import ArgumentsRefused, Parameters
 from gossamer.mesh.extensions.tasks.journal.failures import describe, rebuild
 from gossamer.mesh.extensions.tasks.journal.values import (
     ValueUnfit,

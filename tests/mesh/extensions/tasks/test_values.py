@@ -38,8 +38,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import Meta
 
+from gossamer.crdt.typed.converter import schema_of
 from gossamer.crdt.typed.packing import DEPTH_MAX
-from gossamer.mesh.extensions.agents.parameters import plain, schema_of
+from gossamer.crdt.typed.plain import plain
 from gossamer.mesh.extensions.tasks.journal.values import (
     ValueUnfit,
     answer_schema,
