@@ -44,6 +44,6 @@ class JobProgress:
         return max((self._providers[key].at for key in providers if key in self._providers), default=-inf)
 
     def _touch(self, provider: Hashable) -> _Progress:
-        progress = self._providers.pop(provider, None) or _Progress()
-        self._providers[provider] = progress
+        progress = self._providers.get(provider) or _Progress()
+        self._providers.set_newest(provider, progress)
         return progress

@@ -290,9 +290,8 @@ class Runner:
             raise
         finally:
             metrics.record(self._clock() - began, has_failed)
-            if ask is not None and ask.is_in_job and not isinstance(error, NotRun) and pause_s is None:
-                self._job_calls += 1
             if ask is not None and ask.is_in_job:
+                self._job_calls += not isinstance(error, NotRun) and pause_s is None
                 self.jobs.end_call(Job(request.sender, function.name))
             if ask is not None and ask.job:
                 self._end_job_call((request.sender, ask.job))

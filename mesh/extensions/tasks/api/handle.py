@@ -501,27 +501,18 @@ class TaskHandle(Generic[Result]):
         It is refused if the task has undos, or if a ``once`` or child has handled the failure after an earlier one.
         If only steps have handled it, a warning names them: the task continues as if they had undone nothing.
         """
-        if from_step is None:
-            await self._request("retry", by)
-        else:
-            await self._retry_from(from_step, by)
+        if not isinstance(from_step, str | None):
+            raise TypeError(f"`from_step` must be the name of a step, got {from_step!r:.80}")
+        status = await self._refresh()
+        # After ``resolve``, which has restarted the task already, this command would be refused.
+        if from_step is not None or not status.retry.was_resolved:
+            command = Requested("retry", self._by(by), self._tasks.new_id(), from_step=from_step)
+            await self._command(command, "to retry a task")
         if warning := self.known.call_records.retry_warning():
             log.warning("the task %s is retried, but %s", self.id, warning)
 
-    async def _retry_from(self, from_step: str, by: str) -> None:
-        if not isinstance(from_step, str):
-            raise TypeError(f"`from_step` must be the name of a step, got {from_step!r:.80}")
+    async def _request(self, do: Literal["pause", "resume", "cancel"], by: str, *, is_forced: bool = False) -> None:
         await self._refresh()
-        command = Requested("retry", self._by(by), self._tasks.new_id(), from_step=from_step)
-        await self._command(command, "to retry a task")
-
-    async def _request(
-        self, do: Literal["pause", "resume", "cancel", "retry"], by: str, *, is_forced: bool = False
-    ) -> None:
-        status = await self._refresh()
-        if do == "retry" and status.retry.was_resolved:
-            # ``resolve`` has restarted the task already, so this command would be refused.
-            return
         command = Requested(do, self._by(by), self._tasks.new_id(), is_forced=is_forced)
         await self._command(command, f"to {do} a task")
 

@@ -97,10 +97,7 @@ class ChildHandle(TaskHandle[Result]):
             self._history = History(self._tasks.store, id)
             self._following = None
 
-    async def _request(
-        self, do: Literal["pause", "resume", "cancel", "retry"], by: str, *, is_forced: bool = False
-    ) -> None:
-        assert do != "retry"
+    async def _request(self, do: Literal["pause", "resume", "cancel"], by: str, *, is_forced: bool = False) -> None:
         if do == "cancel":
             await self._children.give_up(self._name)
             await self._send(do, by, is_forced=is_forced)
