@@ -15,7 +15,7 @@ from gossamer.mesh.control.session import Channel, Kind, Lost
 from gossamer.mesh.core.control_request import ControlExchange, ControlRequest, ControlStream, ControlUpload, NotSo
 from gossamer.mesh.core.extension import Context, Extension
 from gossamer.mesh.core.node import CoreNode
-from gossamer.mesh.messaging.content.trace import enter_key_scope
+from gossamer.mesh.messaging.content.received import enter_key_scope
 from gossamer.transport.identity import NodeId
 
 log = escaping_logger("gossamer.clients")

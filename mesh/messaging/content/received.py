@@ -9,9 +9,9 @@ from datetime import UTC, datetime
 from typing import Any, Generic, Literal, TypeVar
 
 from gossamer.mesh.base.own_loop import running_task
-from gossamer.mesh.messaging.content.metadata import NOTHING, Context, Envelope, Trace, WithMetadata
+from gossamer.mesh.messaging.content.metadata import NOTHING, Context, Envelope, KeyScope, Trace, WithMetadata
 from gossamer.mesh.trust.principal import Principal
-from gossamer.transport.identity import NodeId
+from gossamer.transport.identity import NodeId, fingerprint
 
 T = TypeVar("T")
 
@@ -89,6 +89,15 @@ handling: ContextVar[Message[Any] | Request[Any] | None] = ContextVar("gossamer.
 
 at_work: ContextVar[asyncio.Task[Any] | None] = ContextVar("gossamer.at_work", default=None)
 """The task of the running handler. Tasks that the handler creates inherit this value."""
+
+key_scope: ContextVar[KeyScope | None] = ContextVar("gossamer.key_scope", default=None)
+"""The task or client for which the running code makes its calls."""
+
+
+def enter_key_scope(caller: bytes, namespace: str = "default") -> None:
+    """Let the keyed calls of the current context count as those of ``caller``, whichever node sends them."""
+    key_scope.set(KeyScope(fingerprint(caller), namespace))
+    handling.set(None)  # the context may be a copy of a handler's
 
 
 def is_handling_once() -> bool:

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from contextvars import ContextVar
 from random import Random
 from typing import Any, Protocol, TypeAlias
 
-from gossamer.mesh.messaging.content.metadata import NOTHING, Context, Envelope, KeyScope, Trace, check_key
-from gossamer.mesh.messaging.content.received import Forwarded, handling
+from gossamer.mesh.messaging.content.metadata import NOTHING, Context, Envelope, Trace, check_key
+from gossamer.mesh.messaging.content.received import Forwarded, handling, key_scope
 from gossamer.mesh.messaging.content.spans import ACTIVE, Parent, Sending, Span, Spans
-from gossamer.transport.identity import NodeId, fingerprint
+from gossamer.transport.identity import NodeId
 
 
 class Arrived(Protocol):
@@ -23,14 +22,6 @@ class Arrived(Protocol):
 
 
 Cause: TypeAlias = Arrived | Trace | str | None
-
-_key_scope: ContextVar[KeyScope | None] = ContextVar("gossamer.key_scope", default=None)
-
-
-def enter_key_scope(caller: bytes, namespace: str = "default") -> None:
-    """Let the keyed calls of the current context count as those of ``caller``, whichever node sends them."""
-    _key_scope.set(KeyScope(fingerprint(caller), namespace))
-    handling.set(None)  # the context may be a copy of a handler's
 
 
 class TraceContexts:
@@ -47,7 +38,7 @@ class TraceContexts:
         context = self._context(cause)
         trace = context.trace or Trace.begin(self._rng)
         # A handler inherits the variables of a local caller, but its keys are those of its node.
-        scope = _key_scope.get() if key and handling.get() is None else None
+        scope = key_scope.get() if key and handling.get() is None else None
         return Context(trace, context.on_behalf_of, check_key(key), context.more, envelope=envelope, scope=scope)
 
     def of_topic(self, cause: Cause) -> Context:

@@ -49,7 +49,7 @@ from gossamer.mesh.extensions.tasks.journal.errors import TookTooLong
 from gossamer.mesh.extensions.tasks.journal.large_values import large_of
 from gossamer.mesh.extensions.tasks.journal.operation_names import TIMER
 from gossamer.mesh.extensions.tasks.journal.status import Outcome, Status
-from gossamer.mesh.messaging.content.trace import enter_key_scope
+from gossamer.mesh.messaging.content.received import enter_key_scope
 from gossamer.transport.tasks import OBSERVER, resolve_if_pending, start_later
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ from gossamer import Agent, AnswerLost, Client, Message, Request, TaskContext
 from gossamer.mesh.messaging.calls import idempotency
 from gossamer.mesh.messaging.calls.idempotency import IdempotencyTable
 from gossamer.mesh.messaging.content.metadata import Context, KeyScope, read_about
-from gossamer.mesh.messaging.content.trace import enter_key_scope
+from gossamer.mesh.messaging.content.received import enter_key_scope
 from gossamer.mesh.trust.statements import Grant, Privacy
 from gossamer.sim import World
 from gossamer.sim.extensions.namespaces.scenarios.private import grant, sign
