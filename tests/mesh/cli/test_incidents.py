@@ -192,10 +192,10 @@ def test_a_command_for_many_asks_first_and_reaches_exactly_those_that_match(worl
     assert typed("task retry --all --yes").out == "55 tasks retried\n"
     assert runs == {"child": 1, **dict.fromkeys(labels, 2)}
     assert typed("task pause --all --yes").out == "2 tasks paused\n"
-    assert typed("task cancel --name mail --yes").out == "1 task canceled\n"
+    assert typed("task cancel --name mail --yes").out == "cancel requested for 1 task\n"
     assert typed("task resume --all --yes").out == "1 task resumed\n"
     mixed = typed("task cancel typo order-1 report")
-    assert (mixed.code, mixed.out) == (1, "1 task canceled, 1 failed, 1 skipped\n")
+    assert (mixed.code, mixed.out) == (1, "cancel requested for 1 task, 1 failed, 1 skipped\n")
 
 
 def test_an_outsider_neither_sees_nor_commands_what_is_private() -> None:

@@ -498,7 +498,9 @@ def _add_command(name: str, text: str, done: str, *flags: click.Option) -> None:
 _add_command("pause", "Pause a task at its next step.", "it pauses at its next step")
 _add_command("resume", "Resume a paused task.", "it resumes")
 _FORCE = click.Option(["--force"], is_flag=True, help="Skip the task's undos and clean-up, or stop those under way.")
-_add_command("cancel", "Cancel a task.", "it is canceled", _FORCE)
+_add_command(
+    "cancel", "Cancel a task.", "cancel requested; `gossamer task watch` shows whether it came in time", _FORCE
+)
 
 
 def read_result(text: str, schema: Any, step: str) -> Reading:

@@ -64,7 +64,10 @@ def send(client: Any, out: Output, want: str, ids: Sequence[str], **fields: Any)
         counts = Counter(row["outcome"] for row in outcomes)
         counts["unconfirmed"] = len(ids) - len(outcomes)
         others = [f"{count} {outcome}" for outcome, count in counts.items() if count and outcome != "done"]
-        out.value(outcomes, ", ".join([f"{_tasks(counts['done'])} {DONE[want]}", *others]))
+        done = _tasks(counts["done"])
+        # A running ``once`` finishes first, and its task may then complete.
+        summary = f"cancel requested for {done}" if want == "cancel" else f"{done} {DONE[want]}"
+        out.value(outcomes, ", ".join([summary, *others]))
     return 1 if counts["failed"] else 0
 
 

@@ -167,6 +167,11 @@ def test_a_task_that_waits_for_an_unknown_agent_or_version_is_reported(typed: An
     assert len(typed("task list --open --json")) == 2
 
 
+def test_a_cancel_is_reported_as_a_request(typed: Any) -> None:
+    id = typed("task submit book").out.strip()
+    assert typed(f"task cancel {id}").out.startswith("cancel requested;")
+
+
 def test_the_wrong_kind_of_call_names_the_option(typed: Any) -> None:
     assert "add --stream" in typed("call count").err
     assert "leave out --stream" in typed("call one --stream").err
