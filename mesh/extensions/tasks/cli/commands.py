@@ -301,7 +301,7 @@ def answer(
     with target.connect() as client:
         shown = _ask(client, "task-show", id=id)
         questions = shown["questions"]
-        asked = next((each for each in questions if question in (None, each["name"], each["text"])), {})
+        asked: dict[str, Any] = next((each for each in questions if question in (None, each["name"], each["text"])), {})
         expected = Expected.of(asked.get("schema"))
         try:
             reading = given.as_answer(expected, f"the question {asked.get('name', question)!r}")

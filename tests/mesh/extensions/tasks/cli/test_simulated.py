@@ -179,7 +179,7 @@ def test_the_wrong_kind_of_call_names_the_option(typed: Any) -> None:
 
 def test_any_node_may_drain_a_member_that_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     found = [{"name": name, "data": name, "mesh": "default", "id": name} for name in ("ann", "bob")]
-    monkeypatch.setattr(connection, "running", lambda _: found)
+    monkeypatch.setattr(connection, "running", lambda *_, **__: found)
     monkeypatch.setattr(connection, "_any", lambda _: nullcontext(SimpleNamespace(ask=lambda *_, **__: [])))
     assert (run(["drain", "bob"]), run(["drain"])) == (0, 3)
 
