@@ -149,10 +149,11 @@ def check_nothing_runs_twice(seed: int) -> None:
         office.pause(PERIOD_S)
 
     assert office.paid == dict.fromkeys(range(office.orders), 1)
-    periods = [period for period, _ in office.reports]
-    assert len(set(periods)) == len({id for _, id in office.reports}) == len(office.reports), office.reports
-    # The first period began before the schedule. The last one of an outage is made up.
-    assert set(periods) >= set(range(max(1, whole_since), office.period + 1))
+    # Two runs can begin in one period: one that was submitted as a partition began, and the one that is made up.
+    assert len({id for _, id in office.reports}) == len(office.reports), office.reports
+    periods = Counter(period for period, _ in office.reports)
+    assert periods[whole_since] or whole_since == 0  # the first period began before the schedule
+    assert all(periods[period] == 1 for period in range(whole_since + 1, office.period + 1))
 
 
 @pytest.mark.soak
