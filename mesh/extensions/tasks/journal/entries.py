@@ -731,6 +731,9 @@ _decode = msgspec.msgpack.Decoder(reduce(or_, _KINDS)).decode
 
 def encode(value: Any) -> bytes:
     """Encode an entry, a part of one, or a head."""
+    if type(value) is StepCompleted and value.reading == "strict":
+        # The most frequent entry leaves out the default of its last field.
+        return _encode((value.__struct_config__.tag, *msgspec.structs.astuple(value)[:-1]))
     return _encode(value)
 
 
