@@ -1,6 +1,7 @@
 """The trash on nodes and clients. ``tests/crdt/test_table_trash.py`` has the rules for merging."""
 
 import asyncio
+import json
 from datetime import UTC, datetime
 from random import Random
 
@@ -200,7 +201,8 @@ def test_another_member_obeys_the_option(way):
         events = space.watch()
         issues_of(office)
         world.run_until(lambda _: space.clock, within=60.0)  # the option is stored once the office has joined
-        assert events.take_all() == [] and space.value == {} and space.export() == empty
+        assert events.take_all() == [] and space.value == {}
+        assert json.loads(space.export()) == {**json.loads(empty), "trash": ["issues"]}
         issues = space.table("issues", Issue)
         issues["a"] = issue()
         if way == "clear":
