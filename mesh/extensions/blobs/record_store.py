@@ -33,6 +33,7 @@ SMALL_BYTES = 1024  # size of all entries: up to that a record is one value on d
 SMALL_ENTRIES = 6  # … and up to this many entries, since each change rewrites all of them
 READ_MAX = 1000  # closed records whose entries stay cached after a read
 TOMBSTONES_PER_PAGE = 250  # read in one turn of the event loop
+RECORD_BYTES = 512  # counted for each record beside its data, so that the limit also bounds their number
 HIGH_WATER = 0.9  # fraction of the limit: the rest is for new blobs and last copies
 
 log = logging.getLogger("gossamer.keepers")
@@ -77,10 +78,8 @@ class RecordStore:
         self.buffer = WriteBuffer(store, self._on_commit, self._on_lost)
         self._commits = 0
         self._is_loaded = False
-        self.closed = 0  # closed records …
-        self._closed_ids = IdFilter()  # … and their ids
+        self._closed_ids = IdFilter()
         self._has_all_ids = False  # true once all on disk were counted
-        self.forgotten_ms = 0  # records that expire before this time were removed for lack of space
 
     async def load(self) -> None:
         """Load the open records from disk."""
@@ -95,11 +94,9 @@ class RecordStore:
         self._is_loaded = True
 
     async def count(self) -> None:
-        """Count the closed records, and the bytes of all records."""
-        self.closed = 0
+        """Note the ids of the closed records, and count the bytes of all records."""
         with suppress(StorageFault):
             async for key, _ in self._store.scan("c/"):
-                self.closed += 1
                 self._closed_ids.add(key.removeprefix("c/"))
             self._has_all_ids = self._is_loaded
         async for header in self.headers():
@@ -108,16 +105,21 @@ class RecordStore:
 
     # -- capacity ------------------------------------------------------------------------------------------------------
 
+    @property
+    def _used_bytes(self) -> int:
+        return self._size + len(self.sizes) * RECORD_BYTES
+
     def has_space(self, more: int, share: float = 1.0) -> bool:
         """Whether ``more`` bytes fit into that share of the limit."""
-        return self._size + more <= self._bytes_max * share
+        return self._used_bytes + more <= self._bytes_max * share
 
     @property
     def excess(self) -> int:
         """The bytes of closed records above ``HIGH_WATER`` of the limit. Uploads may fail, so they do not count."""
         if self.has_space(0, HIGH_WATER):
             return 0
-        return max(0, self._size - sum(each.size for each in self._open.values()) - int(self._bytes_max * HIGH_WATER))
+        uploaded = sum(upload.size + RECORD_BYTES for upload in self._open.values())
+        return max(0, self._used_bytes - uploaded - int(self._bytes_max * HIGH_WATER))
 
     def use(self, id: str, now: float) -> None:
         """Record the time of a read or write."""
@@ -283,7 +285,6 @@ class RecordStore:
             if was_open:
                 self.buffer.set(f"o/{id}", REMOVED)
             if was_open or not had or not self._is_loaded:
-                self.closed += 1
                 self._closed_ids.add(id)
             if was_open or not had:
                 self.damaged.discard(id)
@@ -345,7 +346,6 @@ class RecordStore:
 
     def _remove_closed(self, id: str) -> None:
         self.buffer.set(f"c/{id}", REMOVED)
-        self.closed -= 1
         if self._has_all_ids:
             self._closed_ids.remove(id)
 
@@ -357,16 +357,14 @@ class RecordStore:
         self._resize(id, None)
         self.buffer.flush()
 
-    async def forget(self, now_ms: int, closed_max: int) -> None:
-        """Remove expired records, and those that expire next while more than ``closed_max`` are closed."""
+    async def forget(self, now_ms: int) -> None:
+        """Remove expired records."""
         scan = self._store.scan("x/")
         try:
             async for key, ids in scan:
                 second = int(key.split("/")[1])
                 if second * 1000 + 999 > now_ms:
-                    if self.closed <= closed_max:
-                        return
-                    self.forgotten_ms = max(self.forgotten_ms, second * 1000 + 999)
+                    return
                 for id in ids:
                     header = await self._stored_header(id)
                     if header is None or not header.closed_ms or header.until_ms // 1000 != second:
@@ -384,7 +382,7 @@ class RecordStore:
 
     def is_over(self, until_ms: int, now_ms: int) -> bool:
         """Whether a closed record that expires at ``until_ms`` is no longer kept here."""
-        return until_ms <= max(now_ms, self.forgotten_ms)
+        return until_ms <= now_ms
 
     # -- writing -----------------------------------------------------------------------------------------------------
 

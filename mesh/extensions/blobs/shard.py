@@ -31,7 +31,6 @@ from gossamer.transport.upkeep import Upkeep
 UPKEEP_EVERY_S = 2.0  # interval of the upkeep, which repairs copies and removes expired records
 SETTLED_S = 0.5  # members often join and leave together, so copies move only after this long without a change …
 SETTLING_MAX = 10  # … or after this many such pauses
-CLOSED_MAX = 100_000  # closed records on one node; beyond it, those that expire first are removed
 
 log = logging.getLogger("gossamer.keepers")
 
@@ -151,7 +150,7 @@ class Shard:
                 self._members_changed.clear()
                 await asyncio.sleep(SETTLED_S)
             try:
-                await self.store.forget(self._clock.now_ms(), CLOSED_MAX)
+                await self.store.forget(self._clock.now_ms())
                 await self.keeper.prune()
                 if self.repair.is_due:
                     await self.repair.sweep()

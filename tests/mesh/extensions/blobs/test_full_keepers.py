@@ -97,10 +97,16 @@ def test_the_copies_on_a_full_member_stay_there(world: World) -> None:
     assert [holders(nodes, each) for each in DATA] == before
 
 
-def test_beyond_the_most_blobs_those_that_expire_first_are_removed(world: World, monkeypatch) -> None:
-    monkeypatch.setattr("gossamer.mesh.extensions.blobs.shard.CLOSED_MAX", 3)
-    (only,) = world.spawn(1)
-    for number in range(6):
-        world.run(only.node.blobs.put(noise(number), keep=100.0 * (number + 1)))
-    world.run_for(5.0)
-    assert [number for number in range(6) if holders([only], noise(number))] == [3, 4, 5]
+def test_too_many_blobs_refuse_a_put_and_cost_no_stored_one(world: World) -> None:
+    (only,) = world.spawn(1, config=NodeConfig(state=StateConfig(blob_bytes_max=20_000)))
+    stored = {}
+    with pytest.raises(BlobsFull):
+        for number in range(100):
+            data = b"%d" % number
+            stored[data] = world.run(only.node.blobs.put(data, keep=100.0))
+    world.run_for(60.0)
+    assert len(stored) > 10
+    assert [world.run(only.node.blobs.get(ref)) for ref in stored.values()] == [*stored]
+    assert all(holders([only], data) for data in stored)
+    world.run_for(60.0)
+    world.run(only.node.blobs.put(b"after their expiry"))
