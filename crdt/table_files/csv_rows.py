@@ -21,6 +21,10 @@ from gossamer.crdt.table_files.source import ROW_CHARS_MAX
 # The first one is in no file, so it wins where the header has a single name. Then "4,20" stays one cell.
 SEPARATORS = ("\udfff", ",", ";", "\t", "|")
 
+# A cell takes some 60 bytes, so the limit on characters alone would let a row of short cells take 150 MB.
+ROW_CELLS_MAX = 100_000
+
+_IN_QUOTES = r'(?:[^"]++|"")*+'  # the text of a cell, up to its closing quote
 _SEPARATOR_LINE = re.compile(r'"?sep=([^"\r\n])"?[,;\t ]*(?:\r\n|\r|\n)', re.IGNORECASE)
 
 
@@ -41,12 +45,38 @@ def read_csv(text: FileText, expected: ExpectedNames, notices: list[str]) -> She
     is_padded = len(header.cells) > 1 and all(cell.startswith(" ") for cell in header.cells[1:] if cell)
 
     def rows(stage: str) -> Iterator[GridRow]:
-        for row in _rows(islice(lines.read(stage), bool(declared), None), header.separator, is_padded=is_padded):
+        read = lines.read(stage, _CellCounter(header.separator, is_padded))
+        lines.has_row_ended = True
+        if declared:
+            next(read, None)
+            lines.has_row_ended = True
+        for row in _rows(read, header.separator, is_padded=is_padded):
             lines.has_row_ended = True
             yield row
 
     grid = Grid(rows, header.separator, lambda: lines.has_line_end, f'\n"1"{header.separator}' in head)
     return sheet_of(grid, header.number, expected, notices)
+
+
+class _CellCounter:
+    """Counts the cells of a line before ``csv.reader`` builds them."""
+
+    def __init__(self, separator: str, is_padded: bool) -> None:
+        separator = re.escape(separator)
+        padding = " *+" if is_padded else ""
+        cell = f'{padding}(?:"{_IN_QUOTES})?[^{separator}]*+'
+        self._first = re.compile(cell)
+        self._continued = re.compile(f"{_IN_QUOTES}[^{separator}]*+")
+        self._further = re.compile(separator + cell)
+
+    def add(self, cells: int, line: str, *, begins_row: bool) -> int:
+        """Return ``cells`` plus those that ``line`` adds to its first. Raises ``_LongRow`` if that is too many."""
+        cell = (self._first if begins_row else self._continued).match(line)
+        while cell is not None and (cell := self._further.match(line, cell.end())):
+            cells += 1
+            if cells >= ROW_CELLS_MAX:
+                raise _LongRow(f"{ROW_CELLS_MAX:,} cells")
+        return cells
 
 
 class _Lines:
@@ -57,10 +87,12 @@ class _Lines:
         self.has_line_end = True  # whether the last line has one; known after a pass
         self.has_row_ended = False  # set by the reader, since a cell in quotes may span lines
 
-    def read(self, stage: str) -> Iterator[str]:
+    def read(self, stage: str, counter: _CellCounter | None = None) -> Iterator[str]:
+        """With ``counter``, the caller sets ``has_row_ended`` before each row, and may get a cell's lines as one."""
         last: list[str] = []  # the parts of a line that may continue in the next block, even after a carriage return
         last_chars = 0
         row_chars = 0  # of the lines that the unfinished row has so far
+        row_cells = 0  # counted only once the row is long enough to have too many
         number = 1
         for block in filter(None, self._text.blocks(stage)):
             if "\n" in block or "\r" in block or (last and last[-1].endswith("\r")):
@@ -68,19 +100,27 @@ class _Lines:
                 text = "".join([*last[-1:], block])
                 end = max(text.rfind("\n"), text.rfind("\r", 0, -1)) + 1
                 lines = _split(text[:end]).readlines()
+                number += len(lines)
+                is_in_quotes = counter is not None and not self.has_row_ended and len(last) <= 1
+                if is_in_quotes and lines and '"' not in text.replace('""', ""):
+                    lines = [text[:end]]  # the cell does not end here, and may have millions of lines
                 if lines:
                     lines[0] = "".join([*last[:-1], lines[0]])
                     last.clear()
                 else:
                     del last[-1:]
                 for line in lines:
-                    row_chars = len(line) if self.has_row_ended else row_chars + len(line)
+                    if self.has_row_ended:
+                        row_chars = 0
+                        row_cells = 0
+                    row_chars += len(line)
                     if row_chars > ROW_CHARS_MAX:
-                        raise _LongRow
+                        raise _LongRow(f"{ROW_CHARS_MAX:,} characters")
+                    if row_chars >= ROW_CELLS_MAX and counter is not None:
+                        row_cells = counter.add(row_cells, line, begins_row=self.has_row_ended)
                     self.has_row_ended = False
                     yield line
                 row_chars = 0 if self.has_row_ended else row_chars
-                number += len(lines)
                 last.append(text[end:])
                 last_chars = sum(map(len, last))
             else:
@@ -90,15 +130,17 @@ class _Lines:
                 problem = Problem(f"the line exceeds {ROW_CHARS_MAX:,} characters", "check that this is CSV", number)
                 raise OversizedRow([problem], unit="line")
             if row_chars + last_chars > ROW_CHARS_MAX:
-                raise _LongRow
+                raise _LongRow(f"{ROW_CHARS_MAX:,} characters")
         line = "".join(last)
         self.has_line_end = not line or line.endswith("\r")
+        if line and counter is not None:
+            counter.add(0 if self.has_row_ended else row_cells, line, begins_row=self.has_row_ended)
         if line:
             yield line
 
 
 class _LongRow(Exception):
-    """The lines of one row are too long together. Only the reader knows the number of that row."""
+    """A row exceeds the limit that the message states. Only the reader knows the number of that row."""
 
 
 def _split(text: str) -> io.StringIO:
@@ -113,9 +155,9 @@ def _rows(lines: Iterable[str], separator: str, *, is_padded: bool = False) -> I
             cells = next(reader)
         except StopIteration:
             return
-        except _LongRow:
+        except _LongRow as limit:
             remedy = "shorten it, or check that each cell that begins with a quote ends with one"
-            raise OversizedRow([Problem(f"the row exceeds {ROW_CHARS_MAX:,} characters", remedy, number)]) from None
+            raise OversizedRow([Problem(f"the row exceeds {limit}", remedy, number)]) from None
         except csv.Error:
             yield number, None
         else:

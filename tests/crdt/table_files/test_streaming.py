@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import csv
 import io
 import json
 import tracemalloc
@@ -126,6 +127,44 @@ def test_an_oversized_row_is_refused_before_it_is_built(start: bytes, filling: b
     finally:
         tracemalloc.stop()
     assert peak < 50_000_000
+
+
+@pytest.mark.parametrize(
+    ("cell", "count", "end"),
+    [
+        (b'"ab\n",', 3_000_000, b""),
+        (b"ab," * 999 + b'"\n",', 6000, b""),
+        (b"ab,", 2_000_000, b"\n"),
+        (b"ab,", 2_000_000, b""),
+    ],
+    ids=["with line ends", "in long lines", "in one line", "in the last line"],
+)
+def test_a_row_of_millions_of_cells_is_refused_before_it_is_built(cell: bytes, count: int, end: bytes) -> None:
+    content = b"place,value\n" + (b"x" * 1000 + b",1\n") * 1100 + cell * count + end
+    tracemalloc.start()
+    try:
+        with pytest.raises(BadFile, match=r"^row 1102: the row exceeds 100,000 cells"):
+            read_table(content, Reading)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 50_000_000
+
+
+@given(
+    st.lists(st.text('a,"\r\n', max_size=40).map("a{}a".format), min_size=1, max_size=4),
+    st.integers(1, 30),
+    st.sampled_from(["", "sep=,\n"]),
+)
+def test_separators_in_quotes_are_not_counted_as_cells(places: list[str], block_bytes: int, first: str) -> None:
+    file = io.StringIO(newline="")
+    csv.writer(file).writerows([("place", "value"), *((place, 1) for place in places)])
+    content = (first + file.getvalue()).encode()
+    expected = read_table(content, Reading)
+    with pytest.MonkeyPatch.context() as patch:
+        shrink(patch, block_bytes, 2)
+        patch.setattr("gossamer.crdt.table_files.csv_rows.ROW_CELLS_MAX", 2)
+        assert read_table(content, Reading) == expected
 
 
 def test_long_json_values_are_read_across_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
