@@ -1,6 +1,7 @@
 """Recognises credentials in the files of a push.
 
-A file that is a credential is skipped. One that only contains a credential is sent, since workers may need it.
+A file that is a credential is skipped. One that only contains a credential needs the user's decision, since
+workers may need it.
 """
 
 from __future__ import annotations
@@ -12,8 +13,8 @@ from typing import BinaryIO, Literal, TypeAlias
 
 Finding: TypeAlias = Literal["is secret", "contains secret"]
 
-RULES_VERSION = 1  # raise it when the search finds more, so that cached results expire
-SEARCHED_BYTES_MAX = 16 << 10  # of a larger file, only the end is searched
+RULES_VERSION = 2  # raise it when the search finds more, so that cached results expire
+SEARCHED_BYTES_MAX = 16 << 10  # of a larger file, this much of each end is searched
 BACKUP_TRAILER = re.compile(rb"\ngossamer backup sha256 [0-9a-f]{64}\n\Z")  # a backup has the keys of its nodes
 KEY = re.compile(
     rb"""^(gossamer-(invite|admin)-[a-z2-7]{40} | \#\ gossamer\ node\ key:)
@@ -33,11 +34,14 @@ CREDENTIAL = re.compile(
 
 def find_credentials(file: BinaryIO, size: int) -> Finding | None:
     """Classify a file by its contents. Raises ``OSError``."""
-    file.seek(max(0, size - SEARCHED_BYTES_MAX))
-    end = file.read(SEARCHED_BYTES_MAX)
-    if BACKUP_TRAILER.search(end):
+    ends = file.read(SEARCHED_BYTES_MAX)
+    if size > 2 * SEARCHED_BYTES_MAX:
+        file.seek(size - SEARCHED_BYTES_MAX)
+        ends += b"\n"
+    ends += file.read(SEARCHED_BYTES_MAX)
+    if BACKUP_TRAILER.search(ends):
         return "is secret"
-    text = _as_ascii(end)
+    text = _as_ascii(ends)
     may_have_key = b"gossamer" in text or b"PRIVATE KEY" in text  # spares most files the slow search
     if may_have_key and KEY.search(text):
         return "is secret" if size <= SEARCHED_BYTES_MAX else "contains secret"

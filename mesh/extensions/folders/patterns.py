@@ -1,4 +1,4 @@
-"""The patterns of ``gossamer folder push --exclude``. They follow .gitignore, without its negation and escapes."""
+"""The patterns of a push's ``--exclude`` and ``--include``. They follow .gitignore, without negation and escapes."""
 
 from __future__ import annotations
 

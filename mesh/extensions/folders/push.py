@@ -18,7 +18,16 @@ from gossamer.mesh.extensions.folders.head import STAMP_STEP, Head, check_name, 
 from gossamer.mesh.extensions.folders.runners import find_runners, prepare_runners
 from gossamer.mesh.extensions.folders.source import Entry, changed_during_push, hash_piece, read_piece
 from gossamer.mesh.extensions.folders.transfers import Group, disk_groups, progress, run_all, run_each, size_of
-from gossamer.mesh.extensions.folders.tree import File, Piece, Tree, check_path, check_size, count_pieces, pieces_of
+from gossamer.mesh.extensions.folders.tree import (
+    File,
+    Piece,
+    Tree,
+    check_path,
+    check_size,
+    count_pieces,
+    is_hidden,
+    pieces_of,
+)
 from gossamer.mesh.extensions.storage.errors import BlobsFull
 from gossamer.mesh.trust.policy import Need
 
@@ -66,6 +75,7 @@ class Push:
             await self._catalog.refresh()
             if self._catalog.get(self._name) is None and len(self._catalog.existing()) >= FOLDERS_MAX:
                 raise FolderError(f"a mesh can have at most {FOLDERS_MAX:,} folders. Delete one first")
+            self._refuse_hidden_for_older_members()
             self._stamp = next_stamp(self._catalog.latest(self._name), self._context.now_ms())
             tree = self._plan()
             pieces = pieces_of(tree.files)
@@ -88,6 +98,16 @@ class Push:
                     f"{self._root} does not fit on the members' disks, so the folder keeps its version. {full}"
                 ) from full
             yield await self._publish(tree, blob)
+
+    def _refuse_hidden_for_older_members(self) -> None:
+        """Members of 0.8 cannot pull a version with a hidden file."""
+        hidden = next(filter(is_hidden, self._entries), None)
+        if hidden is not None and (older := self._context.members.older()):
+            names = ", ".join(sorted(map(self._context.members.name_of, older)))
+            raise FolderError(
+                f"{hidden!r} is hidden, and members of an earlier release cannot pull such files: {names}. "
+                "Upgrade them, or leave it out with --exclude"
+            )
 
     def _plan(self) -> Tree:
         """The new version, in which ``_hash`` has yet to name the pieces."""

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import os
+import re
+import shlex
 import stat
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from glob import escape as escape_glob
 from pathlib import Path
 
 from msgspec import Struct
@@ -15,13 +18,28 @@ from gossamer.mesh.extensions.folders.errors import FolderError
 from gossamer.mesh.extensions.folders.hashes import Hashes, Tracker
 from gossamer.mesh.extensions.folders.patterns import Pattern
 from gossamer.mesh.extensions.folders.scan_cache import ScanCache
-from gossamer.mesh.extensions.folders.tree import PIECE_BYTES, check_path, check_size
+from gossamer.mesh.extensions.folders.tree import PIECE_BYTES, check_path, check_size, is_reserved
 from gossamer.transport.keyfile import KEY_FILE
 from gossamer.transport.system.files import open_without_waiting
 
 GENERATED = {"__pycache__": "cache", "node_modules": "environment", "site-packages": "environment"}
 MARKS = {"pyvenv.cfg": "environment", "conda-meta": "environment", KEY_FILE: "data directory of a node"}
-SECRET_SUFFIXES = (".secret", ".invite", ".key", ".key.spare", ".env", ".p12", ".pfx")
+SECRET_SUFFIXES = (".secret", ".invite", ".key.spare", ".env", ".p12", ".pfx")
+# The hidden files of development tools and file managers. No receiver misses them, so they are skipped unless included.
+TOOL_FILES = re.compile(
+    r"\.(git(ignore|attributes|modules|keep|hub)|gitlab-ci\.yml|dockerignore|editorconfig|python-version|idea|vscode"
+    r"|pre-commit-config\.yaml|(\w+_)?cache|hypothesis|tox|nox|coverage|ipynb_checkpoints|DS_Store|_.*|.*\.swp)"
+)
+NAMED_MAX = 10  # how many files one error lists
+
+# The reasons for which the user has to decide whether a file is sent.
+HIDDEN = "hidden"
+MAY_BE_KEY = "named like a key"
+HAS_CREDENTIAL = "contains a token, an invitation or a key"
+LINK = "link"
+UNFOLLOWED_LINKS = ("broken link", "link to a directory")  # these can only be excluded
+UNDECIDED = (HIDDEN, MAY_BE_KEY, HAS_CREDENTIAL, LINK, *UNFOLLOWED_LINKS)
+OF_TOOL = "file of a tool"
 
 
 class Entry(Struct, array_like=True, frozen=True):
@@ -38,7 +56,6 @@ class Entry(Struct, array_like=True, frozen=True):
 class Scan:
     entries: list[Entry] = field(default_factory=list)
     skipped: dict[str, str] = field(default_factory=dict)  # the reason, by path
-    with_credentials: list[str] = field(default_factory=list)  # paths that are sent all the same
 
 
 def scan(
@@ -46,15 +63,20 @@ def scan(
     secret_file: Path | None = None,
     *,
     exclude: Sequence[str] = (),
+    include: Sequence[str] = (),
     follow_links: bool = False,
     cache: ScanCache | None = None,
 ) -> Scan:
-    """List what a push of ``root`` sends. ``secret_file`` is the node's. Raises ``FolderError`` and ``OSError``."""
+    """List what a push of ``root`` sends. ``secret_file`` is the node's. Raises ``FolderError`` and ``OSError``.
+
+    A file that may be either a document or a secret is refused, unless ``exclude`` or ``include`` matches it.
+    """
     root = root.resolve()
     secret_file = secret_file and secret_file.resolve()
     if _is_data_directory(root):
         raise FolderError(f"{root} is the data directory of a node. Use `gossamer backup` for it")
-    patterns = [*map(Pattern, exclude)]
+    excluded = [*map(Pattern, exclude)]
+    included = [*map(Pattern, include)]
     found = Scan()
     size = 0
     waiting = [(root, "")]
@@ -64,7 +86,7 @@ def scan(
         # This comes first, since an excluded file may be unreadable, or vanish at any moment.
         for child in sorted(directory.iterdir()):
             path = prefix + child.name
-            if any(pattern.matches(path) and (not pattern.needs_directory or child.is_dir()) for pattern in patterns):
+            if _matches(excluded, path, child):
                 found.skipped[path] = "excluded"
             else:
                 children.append(child)
@@ -72,18 +94,20 @@ def scan(
             found.entries.append(Entry(directory.relative_to(root).as_posix(), is_directory=True))
         for child in children:
             path = prefix + child.name
-            if reason := _reason_to_skip(child, secret_file, follow_links):
+            is_included = _matches(included, path, child)
+            if reason := _reason_to_skip(child, secret_file, follow_links or is_included):
                 found.skipped[path] = reason
                 continue
             status = child.stat()
             finding = None
             if stat.S_ISREG(status.st_mode):
                 finding = _find_credentials(child, status, cache)
-            if finding == "is secret":
-                found.skipped[path] = "secret"
+            reason = "secret" if finding == "is secret" else None
+            if reason is None and not is_included:
+                reason = _doubt_about_name(child) or (HAS_CREDENTIAL if finding else None)
+            if reason is not None:
+                found.skipped[path] = reason
                 continue
-            if finding == "contains secret":
-                found.with_credentials.append(path)
             check_path(path)
             if stat.S_ISDIR(status.st_mode):
                 waiting.append((child, f"{path}/"))
@@ -97,7 +121,44 @@ def scan(
         _refuse_shell_path(text, root, found)
     if cache is not None:
         cache.save()
+    for text in include:
+        _refuse_included_secret(text, found)
+    _refuse_undecided(found)
     return found
+
+
+def _matches(patterns: Sequence[Pattern], path: str, file: Path) -> bool:
+    return any(pattern.matches(path) and (not pattern.needs_directory or file.is_dir()) for pattern in patterns)
+
+
+def _refuse_included_secret(text: str, found: Scan) -> None:
+    """A wildcard passes over what is never sent. A user who names such a file expects it to arrive."""
+    if escape_glob(text) != text:
+        return
+    for path in filter(Pattern(text).matches, found.skipped):
+        reason = found.skipped[path]
+        if reason not in ("excluded", OF_TOOL, *UNDECIDED):
+            raise FolderError(
+                f"--include cannot send {path!r} ({reason}). To send it, put it into a compressed archive"
+            )
+
+
+def _refuse_undecided(found: Scan) -> None:
+    """Skipping such a file could lose a document, and sending it could give a secret to every member."""
+    undecided = sorted((path, reason) for path, reason in found.skipped.items() if reason in UNDECIDED)
+    if not undecided:
+        return
+    listed = ", ".join(f"{path!r} ({reason})" for path, reason in undecided[:NAMED_MAX])
+    if len(undecided) > NAMED_MAX:
+        listed += f" and {len(undecided) - NAMED_MAX} more"
+    path, reason = undecided[0]
+    pattern = shlex.quote(escape_glob(path))
+    remedy = f"Leave each out, as with --exclude {pattern}"
+    if reason not in UNFOLLOWED_LINKS:
+        remedy += f", or send it to every member, as with --include {pattern}"
+    if reason == LINK:
+        remedy += ". --follow-links sends the files that all links point to"
+    raise FolderError(f"nothing was pushed, since these files need your decision: {listed}. {remedy}")
 
 
 def _refuse_shell_path(text: str, root: Path, found: Scan) -> None:
@@ -131,13 +192,14 @@ def _is_data_directory(path: Path) -> bool:
 
 
 def _reason_to_skip(path: Path, secret_file: Path | None, follow_links: bool) -> str | None:
+    """The reason for which ``path`` cannot be sent, whatever its contents."""
     if path == secret_file:
         return "secret"
-    if path.name.startswith("."):
-        return "hidden"
+    if is_reserved(path.name):
+        return "metadata"
     status = path.lstat()
     if is_link(status):
-        return _reason_to_skip_link(path, secret_file) if follow_links else "link"
+        return _reason_to_skip_link(path, secret_file, follow_links)
     if stat.S_ISDIR(status.st_mode):
         marked = (reason for mark, reason in MARKS.items() if (path / mark).exists())
         return GENERATED.get(path.name) or next(marked, None)
@@ -146,21 +208,40 @@ def _reason_to_skip(path: Path, secret_file: Path | None, follow_links: bool) ->
     return "secret" if _has_secret_name(path) else None
 
 
-def _reason_to_skip_link(link: Path, secret_file: Path | None) -> str | None:
-    """The directories above the target may be hidden, since downloads are kept in places such as ~/.cache."""
+def _reason_to_skip_link(link: Path, secret_file: Path | None, is_followed: bool) -> str | None:
+    if _has_secret_name(link):
+        return "secret"
     try:
         target = Path(os.path.realpath(link, strict=True))
     except OSError:
         return "broken link"
+    if any(map(_is_data_directory, target.parents)):
+        return "secret"
+    if reason := _reason_to_skip(target, secret_file, follow_links=False):
+        return reason
     if target.is_dir():
         return "link to a directory"
-    if _has_secret_name(link) or any(map(_is_data_directory, target.parents)):
-        return "secret"
-    return _reason_to_skip(target, secret_file, follow_links=False)
+    return None if is_followed else LINK
 
 
 def _has_secret_name(path: Path) -> bool:
-    return path.name.lower().endswith(SECRET_SUFFIXES)
+    name = path.name.lower()
+    return name.endswith(SECRET_SUFFIXES) or name == KEY_FILE
+
+
+def _doubt_about_name(path: Path) -> str | None:
+    """The reason for which ``path`` is sent only if it is included.
+
+    The name of a link's target counts too. The directories above that may be hidden, since downloads are kept in places
+    such as ~/.cache.
+    """
+    if TOOL_FILES.fullmatch(path.name):
+        return OF_TOOL
+    names = (path.name, path.resolve().name) if path.is_symlink() else (path.name,)
+    if any(name.startswith(".") for name in names):
+        return HIDDEN
+    is_key = any(name.lower().endswith(".key") for name in names) and path.is_file()  # Keynote's talks are named so too
+    return MAY_BE_KEY if is_key else None
 
 
 def read_piece(root: Path, entry: Entry, index: int) -> bytes:

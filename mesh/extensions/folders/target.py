@@ -29,6 +29,7 @@ from gossamer.mesh.extensions.folders.hashes import SINGLE_SYNCS_MAX, Hashes
 from gossamer.mesh.extensions.folders.source import is_link
 from gossamer.mesh.extensions.folders.tree import (
     PIECE_BYTES,
+    RECORDS,
     File,
     Piece,
     Tree,
@@ -41,7 +42,6 @@ from gossamer.mesh.extensions.folders.tree import (
 from gossamer.transport.system.file_systems import open_file_system, sync_file_system
 from gossamer.transport.system.files import open_without_waiting, remove, replace, sync_folder, write_atomically
 
-RECORDS = ".gossamer-folder"
 NAMED_MAX = 10  # how many invalid names one error lists
 PORTABLE_NAME = re.compile(r"[\w.-]{0,99}\w", re.ASCII)  # needs no trial
 

@@ -18,11 +18,13 @@ from gossamer.mesh.extensions.blobs.chunks import Fingerprint, is_name
 from gossamer.mesh.extensions.folders.errors import FolderError
 
 PIECE_BYTES = 4 << 20
-# Two versions of this size stay below the 100,000 blobs at which a keeper removes blobs early.
 FILES_MAX = 20_000
 BYTES_MAX = 64 << 30
 PATH_BYTES_MAX = 1024
 TREE_BYTES_MAX = 32 << 20  # more than those limits need
+
+RECORDS = ".gossamer-folder"  # the directory in which a pull keeps its own files
+RESERVED = (".git", ".hg", ".svn", ".jj", RECORDS)
 
 _RESERVED_ON_WINDOWS = re.compile(r"(con|conin\$|conout\$|prn|aux|nul|(com|lpt)[1-9¹²³]) *(\..*)?", re.IGNORECASE)
 _FORBIDDEN_ON_WINDOWS = re.compile(r'[\x00-\x1f<>:"\\|?*]')
@@ -137,15 +139,28 @@ def check_size(files: int, size: int) -> None:
 
 
 def check_path(path: str) -> None:
-    """Validate a path. Refusing hidden names also keeps a pull away from "..", ".git" and its own records."""
+    """Validate a path, which must not lead a pull to "..", to the hooks of a repository, or to its own records."""
     try:
         size = len(path.encode())
     except UnicodeEncodeError:
         raise FolderError(f"the name {path!r} is not valid UTF-8. Rename it") from None
     if size > PATH_BYTES_MAX:
         raise FolderError(f"the path {path[:80]!r}… has more than {PATH_BYTES_MAX} bytes. Shorten it")
-    if "\0" in path or any(not name or name.startswith(".") for name in path.split("/")):
-        raise FolderError(f"a path in a folder must be relative and not hidden, got {path!r}")
+    if "\0" in path or any(not name or is_reserved(name) for name in path.split("/")):
+        raise FolderError(f"a path in a folder must be relative, and outside {', '.join(RESERVED)}, got {path!r}")
+
+
+def is_reserved(name: str) -> bool:
+    """Whether a file system may take ``name`` for ".", ".." or one of ``RESERVED``."""
+    if not name.startswith("."):
+        return False
+    # HFS+ ignores some invisible characters. NTFS ignores final dots and spaces, and a colon begins a stream's name.
+    visible = "".join(char for char in name.casefold() if char.isprintable())
+    return re.split(r"[:\\]", visible)[0].rstrip(". ") in ("", *RESERVED)
+
+
+def is_hidden(path: str) -> bool:
+    return any(name.startswith(".") for name in path.split("/"))
 
 
 def problem_on_windows(name: str) -> str | None:

@@ -39,6 +39,7 @@ folder.command_class = Command
     "--timeout", type=click.IntRange(1, 86_400), default=300, show_default=True, help="Seconds to wait for runners."
 )
 @click.option("--exclude", metavar="PATTERN", multiple=True, help="Skip what matches, such as '*.log'. Repeatable.")
+@click.option("--include", metavar="GLOB", multiple=True, help="Send what matches, such as '.htaccess'. Repeatable.")
 @click.option("--follow-links", is_flag=True, help="Send the files that symbolic links point to.")
 @click.option("--restart", is_flag=True, help="Restart the runners even if no file has changed.")
 @node_options
@@ -48,6 +49,7 @@ def push(
     copies: int,
     timeout: int,
     exclude: tuple[str, ...],
+    include: tuple[str, ...],
     follow_links: bool,
     restart: bool,
     data: Path | None,
@@ -56,9 +58,12 @@ def push(
 ) -> int:
     """Make the files in DIR the new version of the folder NAME.
 
-    Only new data is sent, also after an interrupted push. Hidden files, environments, secrets and links are skipped,
-    and listed. The command waits until each online `gossamer run --folder NAME` has loaded the version, and exits
-    with 1 if one has failed.
+    Only new data is sent, also after an interrupted push. Secrets, environments, caches and .git are skipped, and
+    listed. Other hidden files, links, files named *.key and files that contain a token make the push fail, until
+    --exclude or --include matches them.
+
+    The command waits until each online `gossamer run --folder NAME` has loaded the version, and exits with 1 if one
+    has failed.
 
     The JSON has the keys name, version, files, bytes, copies, offline, skipped and runners. Each runner has the keys
     id, name, version and error.
@@ -81,15 +86,11 @@ def push(
                 directory,
                 Path(secret_file) if secret_file else None,
                 exclude=exclude,
+                include=include,
                 follow_links=follow_links,
                 cache=cache,
             )
         _print_skipped(found.skipped, out)
-        if found.with_credentials:
-            complain(
-                f"sending files that seem to contain credentials: {_join_names(sorted(found.with_credentials))}",
-                "every member can pull them. If that is not intended, use --exclude, and replace the credentials",
-            )
         path = str(directory.absolute())
         entries = map(astuple, found.entries)
         events = client.exchange("folder-push", entries, name=name, path=path, copies=copies, restart=restart)
@@ -113,8 +114,6 @@ def _print_skipped(skipped: dict[str, str], out: Output) -> None:
     for reason in sorted({*skipped.values()}):
         paths = sorted(path for path in skipped if skipped[path] == reason)
         out.note(f"skipped ({reason}): {_show_names(paths)}")
-        if reason == "link":
-            out.note("to send the files that links point to, add --follow-links")
 
 
 def _print_audience(pushed: dict[str, Any], out: Output) -> None:
@@ -127,12 +126,8 @@ def _print_audience(pushed: dict[str, Any], out: Output) -> None:
 
 
 def _show_names(names: list[str]) -> str:
-    return escape(_join_names(names))
-
-
-def _join_names(names: list[str]) -> str:
     more = f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
-    return ", ".join(names[:NAMED_MAX]) + more
+    return escape(", ".join(names[:NAMED_MAX]) + more)
 
 
 def _wait_for_runners(

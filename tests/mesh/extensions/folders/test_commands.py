@@ -67,11 +67,11 @@ def test_push_follow_list_and_delete(machines):
     assert "no online member knows" in attic.run("folder pull site nowhere", 1)
     assert not (attic.home / "nowhere").exists()
     follower = attic.spawn("folder pull site copy --follow", "waiting for a push")
-    write_files(desk.home / "site", {".env\x1b": b"x"})
+    write_files(desk.home / "site", {"\x1b.env": b"x"})
     assert "no file to push" in desk.run("folder push site site", 1)
     write_files(desk.home / "site", {"a": b"1"})
     printed = desk.run("folder push site site")
-    assert "skipped (hidden): .env" in printed and "\x1b" not in printed
+    assert "skipped (secret): " in printed and "\x1b" not in printed
     eventually(lambda: read_files(attic.home / "copy") == {"a": b"1"}, within_s=30)
     assert "another command is pulling" in attic.run("folder pull site copy", 1)
 
@@ -262,3 +262,16 @@ def test_the_guides_service_fails_only_a_crashed_item_and_ends_a_cancelled_one(m
     caller.send_signal(signal.SIGINT)
     eventually(lambda: not endless_item_runs(), within_s=30)
     assert int(desk.run(call("healthy"))) == 7
+
+
+def test_a_push_fails_until_the_user_has_decided_about_each_unclear_file(machines):
+    desk, _ = machines
+    desk.start()
+    files = {"a": b"1", ".htaccess": b"2", "settings.py": b"TOKEN = 'abcde-fg234-klmno-pqrst-uvwxy-q'"}
+    write_files(desk.home / "site", {**files, ".private\x1b": b"3"})
+    printed = desk.run("folder push site site", 1)
+    assert "'.htaccess' (hidden)" in printed and "'settings.py' (contains a token" in printed and "\x1b" not in printed
+    assert "no online member knows" in desk.run("folder pull site copy", 1)
+    desk.run("folder push site site --include .htaccess --include *.py --exclude .private*")
+    desk.run("folder pull site copy")
+    assert {name: (desk.home / "copy" / name).read_bytes() for name in files} == files

@@ -14,10 +14,11 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from gossamer import AccessDenied, NodeConfig, StateConfig
+from gossamer.mesh.core.context_members import ContextMembers
 from gossamer.mesh.extensions.folders.contents import Contents
 from gossamer.mesh.extensions.folders.errors import FolderError
 from gossamer.mesh.extensions.folders.extension import FoldersExtension
-from gossamer.mesh.extensions.folders.push import delete
+from gossamer.mesh.extensions.folders.push import Push, delete
 from gossamer.mesh.extensions.folders.source import read_piece, scan
 from gossamer.mesh.extensions.folders.target import Target
 from gossamer.mesh.extensions.folders.tree import PIECE_BYTES, File, Tree, problem_on_windows
@@ -245,7 +246,7 @@ def test_a_scan_skips_and_lists_what_must_not_travel(source):
     write_files(source, {**wanted, **unwanted, "tools/pyvenv.cfg": b"", "data/node.key": b""})
     (source / "loop").symlink_to(source)
     os.mkfifo(source / "pipe")
-    found = scan(source, source / "phrase")
+    found = scan(source, source / "phrase", exclude=["loop"])
     assert {entry.path for entry in found.entries} == {*wanted}
     assert {*found.skipped} == {*unwanted, "tools", "data", "loop", "pipe"}
 
@@ -258,10 +259,33 @@ def test_a_file_that_changes_during_a_push_is_refused(source):
         read_piece(source, entry, 0)
 
 
-@given(st.lists(st.sampled_from(["a", "..", ".", "", ".git", "b..", "\0"]), min_size=1, max_size=4))
-def test_only_visible_paths_inside_the_target_are_decoded(names):
+def test_a_hidden_file_is_pushed_only_when_all_members_can_pull_it(world, source, target, monkeypatch):
+    def push_included():
+        entries = scan(source, include=[".zarray"]).entries
+        world.run_in(anna, last(Push(FoldersExtension.of(anna.node), "code", source, entries, 2).run()))
+
+    anna, ben = world.spawn(2)
+    world.run_for(1.0)
+    write_files(source, {"scan/.zarray": b"{}"})
+    with monkeypatch.context() as patch:
+        patch.setattr(ContextMembers, "older", lambda members: [ben.node.id])
+        with pytest.raises(FolderError, match=f"earlier release cannot pull such files: {ben.name}"):
+            push_included()
+    push_included()
+    pull(world, ben, target)
+    assert (target / "scan/.zarray").read_bytes() == b"{}"
+    push(world, anna, source, {"a": b"1"})
+    pull(world, ben, target)
+    assert not (target / "scan").exists()
+
+
+FORBIDDEN = ["..", ".", "", "\0", ".. ", "..\\a", ".git", ".GIT.", ".g\u200cit", ".git:x", ".Gossamer-Folder"]
+
+
+@given(st.lists(st.sampled_from(["a", "b..", ".zarray", *FORBIDDEN]), min_size=1, max_size=4))
+def test_only_paths_inside_the_target_and_outside_its_metadata_are_decoded(names):
     tree = tree_of("/".join(names))
-    if {*names} <= {"a", "b.."}:
+    if {*names}.isdisjoint(FORBIDDEN):
         assert Tree.decode(tree.encode()) == tree
     else:
         with pytest.raises(FolderError):

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import os
+import re
+import shlex
 import shutil
 import subprocess
+from contextlib import nullcontext
 
 import pytest
 from hypothesis import given
@@ -69,10 +72,11 @@ def test_a_token_file_is_skipped(tmp_path, line, count, encoding):
 
 
 @pytest.mark.parametrize(
-    ("text", "warns"),
+    ("text", "is_refused"),
     [
         (f"TOKEN = {TOKEN!r}", True),
         (f"# {TOKEN}", True),
+        pytest.param(f"TOKEN = {TOKEN!r}\n" + "print(1)\n" * 9000, True, id="at the start of a long file"),
         (f"{TOKEN} kim\nprint(1)", True),
         (f"gossamer up --invite gossamer-invite-{'a' * 60}", True),
         (f"AGE-SECRET-KEY-1{'Q' * 58}", True),
@@ -82,11 +86,32 @@ def test_a_token_file_is_skipped(tmp_path, line, count, encoding):
         ("", False),
     ],
 )
-def test_other_files_are_sent_with_a_warning_about_credentials(tmp_path, text, warns):
+def test_a_file_that_contains_a_credential_is_sent_only_if_it_is_included(tmp_path, text, is_refused):
     write_files(tmp_path, {"settings": text.encode()})
-    found = scan(tmp_path)
-    assert sent(found) == {"settings"}
-    assert bool(found.with_credentials) == warns
+    with pytest.raises(FolderError, match=r"'settings' \(contains a") if is_refused else nullcontext():
+        assert sent(scan(tmp_path, include=["other"])) == {"settings"}
+    assert sent(scan(tmp_path, include=["set*"])) == {"settings"}
+    assert sent(scan(tmp_path, include=["set*"], exclude=["settings"])) == set()
+
+
+@pytest.mark.parametrize("path", ["talk.key", "scan.zarr/.zarray", ".well-known/a", "a [1].key", ".env.local"])
+def test_a_file_that_may_be_a_document_is_refused_with_the_options_that_decide(tmp_path, path):
+    write_files(tmp_path, {"a": b"", path: b"x"})
+    with pytest.raises(FolderError, match="need your decision") as refused:
+        scan(tmp_path)
+    [pattern] = shlex.split(str(refused.value).partition("--include")[2])
+    assert sent(scan(tmp_path, include=[pattern])) == {"a", path}
+    assert sent(scan(tmp_path, exclude=[pattern])) == {"a"}
+
+
+def test_no_pattern_includes_a_secret_or_a_repository(tmp_path):
+    never = dict.fromkeys([".env", "mesh.secret", ".git/config", ".venv/pyvenv.cfg", ".gossamer-folder/a"], b"x")
+    write_files(tmp_path, {**never, "tls.key": b"-----BEGIN PRIVATE KEY-----\nAAAA", "a": b"", ".gitignore": b""})
+    assert sent(scan(tmp_path)) == {"a"}
+    assert sent(scan(tmp_path, include=["*"])) == {"a", ".gitignore"}
+    for name in (".env", "tls.key", ".git"):
+        with pytest.raises(FolderError, match=f"--include cannot send '{name}'"):
+            scan(tmp_path, include=[name])
 
 
 @pytest.mark.posix
@@ -99,7 +124,13 @@ def test_only_links_to_ordinary_files_are_followed(tmp_path):
         (root / str(number)).symlink_to(tmp_path / target)
     for name in ("model", "mesh.secret"):
         (root / name).symlink_to("../.cache/1")
-    assert sent(scan(root)) == {"a"}
-    found = scan(root, tmp_path / "phrase", follow_links=True)
+    unclear = ["0", "2", "3", "8", "9"]  # the loop, a.key, .netrc, the absent file and the directory
+    with pytest.raises(FolderError, match=r"'model' \(link\)"):
+        scan(root, tmp_path / "phrase", exclude=[*unclear, "6"])
+    with pytest.raises(FolderError, match="need your decision") as refused:
+        scan(root, tmp_path / "phrase", follow_links=True)
+    assert re.findall(r"'(\w+)' \(", str(refused.value)) == unclear
+    assert sent(scan(root, tmp_path / "phrase", exclude=["?"], include=["model"])) == {"model"}
+    found = scan(root, tmp_path / "phrase", exclude=unclear, follow_links=True)
     assert {entry.path: entry.size for entry in found.entries} == {"a": 0, "model": 5}
     assert {*found.skipped, "a", "model"} == {path.name for path in root.iterdir()}
