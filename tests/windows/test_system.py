@@ -7,6 +7,7 @@ import socket
 from contextlib import closing
 from datetime import datetime, timedelta
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -16,10 +17,12 @@ from gossamer.mesh.extensions.archive.sqlite_file import connect
 from gossamer.mesh.extensions.blobs.temporary import OutputFile
 from gossamer.transport.errors import KeyFileUnsafe
 from gossamer.transport.keyfile import load_or_create_seed
-from gossamer.transport.system import files, local_socket, win32
+from gossamer.transport.system import access_lists, files, local_socket, tcp_table, win32
 from gossamer.transport.system.local_server import serve_locally
 from gossamer.transport.system.network import keep_accepting
 from gossamer.transport.system.private_files import create_private, how_to_hide
+from gossamer.transport.system.socket_users import other_user
+from gossamer.transport.system.user_ids import UNKNOWN_USER
 
 
 def share(path: Path) -> None:
@@ -124,3 +127,31 @@ def test_reserved_names_get_folders_of_their_own(tmp_path: Path) -> None:
 
 def test_time_zones_are_known() -> None:
     assert zone_of("Europe/Berlin").utcoffset(datetime(2030, 7, 1)) == timedelta(hours=2)
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
+def test_a_connection_is_admitted_only_if_this_user_has_its_other_end(host, monkeypatch):
+    monkeypatch.setattr(tcp_table, "FIRST_BYTES", 8)  # so that the buffer has to grow
+    try:
+        server = socket.create_server((host, 0), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
+    except OSError:
+        pytest.skip("this machine has no IPv6")
+    with server, socket.create_connection(server.getsockname()[:2]) as dialed, server.accept()[0] as accepted:
+        ends = accepted.getsockname(), accepted.getpeername()
+        assert other_user(*ends) is None
+        listed = tcp_table.connections  # under Wine, its rows may lack their process
+        monkeypatch.setattr(
+            tcp_table,
+            "connections",
+            lambda: [tcp_table.Connection(row.local, row.remote, row.pid or os.getpid()) for row in listed()],
+        )
+        assert other_user(*ends) is None
+        assert other_user(dialed.getsockname(), dialed.getpeername()) is None
+        with monkeypatch.context() as patch:
+            patch.setattr(access_lists, "current_user", lambda: "S-1-5-21-1-2-3-4567")
+            assert other_user(*ends) == UNKNOWN_USER
+        with monkeypatch.context() as patch:
+            patch.setattr(win32, "OpenProcess", Mock(side_effect=PermissionError))
+            assert other_user(*ends) == UNKNOWN_USER
+        dialed.close()  # this user still has the accepted end, which must not count
+        assert other_user(*ends) == UNKNOWN_USER

@@ -28,6 +28,7 @@ _READ_DATA = 0x1
 _WRITE_DAC = 0x4_0000
 _WRITE_OWNER = 0x8_0000
 _GENERIC_ALL = 0x1000_0000
+_PROCESS_QUERY_LIMITED_INFORMATION = 0x1000
 _TOKEN_QUERY = 0x8
 _TOKEN_USER = 1
 _FILE_OBJECT = 1
@@ -53,8 +54,21 @@ class Strangers(NamedTuple):
 
 @functools.cache
 def current_user() -> str:
+    return _user_of(win32.THIS_PROCESS)
+
+
+def user_of_process(pid: int) -> str:
+    """Raises ``OSError`` if the process has ended, and usually if it is another user's."""
+    process = win32.OpenProcess(_PROCESS_QUERY_LIMITED_INFORMATION, False, pid)
+    try:
+        return _user_of(process)
+    finally:
+        win32.CloseHandle(process)
+
+
+def _user_of(process: HANDLE) -> str:
     token = HANDLE()
-    win32.OpenProcessToken(win32.THIS_PROCESS, _TOKEN_QUERY, byref(token))
+    win32.OpenProcessToken(process, _TOKEN_QUERY, byref(token))
     try:
         user = (ctypes.c_size_t * 32)()  # a pointer to the SID, and then the SID of at most 68 bytes
         win32.GetTokenInformation(token, _TOKEN_USER, user, ctypes.sizeof(user), byref(DWORD()))

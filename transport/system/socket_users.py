@@ -1,7 +1,8 @@
 """Finds the user at the other end of a TCP connection within this machine, as identd does (RFC 1413).
 
 This needs nothing of the peer, and no file that the processes of a user share. Linux publishes the owners. macOS shows
-a user only that user's own sockets, which is enough to tell whether the peer is one of them.
+a user only that user's own sockets, which is enough to tell whether the peer is one of them. Windows publishes
+the process of each socket, whose token has its user.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import ipaddress
 import os
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -28,10 +30,10 @@ _MAPPED = bytes(10) + b"\xff\xff"  # the prefix of an IPv4 address in an IPv6 so
 def other_user(own: tuple[Any, ...] | None, peer: tuple[Any, ...] | None) -> int | None:
     """Return the owner of the socket at ``peer`` that is connected to ``own``, unless that is this process's user.
 
-    Returns ``UNKNOWN_USER`` if the system lists its sockets, but not that one, and on macOS for each other user.
-    Returns None for a peer on another machine, and if the system has no such list.
+    Returns ``UNKNOWN_USER`` if the system lists its sockets, but not that one, and on macOS and Windows for each other
+    user. Returns None for a peer on another machine, and if the system has no such list.
     """
-    if sys.platform not in ("linux", "darwin"):
+    if sys.platform not in ("linux", "darwin", "win32"):
         return None
     if own is None or peer is None:
         return UNKNOWN_USER
@@ -39,6 +41,8 @@ def other_user(own: tuple[Any, ...] | None, peer: tuple[Any, ...] | None) -> int
     peer_host = _packed(peer[0])
     if peer_host != own_host and not ipaddress.ip_address(peer_host).is_loopback:
         return None
+    if sys.platform == "win32":
+        return _other_user_on_windows((own_host, own[1]), (peer_host, peer[1]))
     if sys.platform == "darwin":
         return None if _has_socket((peer_host, peer[1]), (own_host, own[1])) else UNKNOWN_USER
     local = _spellings(peer_host, peer[1])
@@ -73,6 +77,22 @@ def _has_socket(local: tuple[bytes, int], remote: tuple[bytes, int]) -> bool:
         return any([*map(_end, name.split("->"))] == [local, remote] for name in names if "->" in name)
     except (OSError, ValueError, subprocess.TimeoutExpired):
         return False
+
+
+def _other_user_on_windows(own: tuple[bytes, int], peer: tuple[bytes, int]) -> int | None:
+    if sys.platform == "win32":
+        from gossamer.transport.system import access_lists, tcp_table
+
+        with suppress(OSError):  # another user's process cannot be opened, unless this one is an administrator's
+            pids = {
+                tuple((host.removeprefix(_MAPPED), port) for host, port in (row.local, row.remote)): row.pid
+                for row in tcp_table.connections()
+            }
+            if pids.get((own, peer)) == 0:  # Wine may name no process, even for this one's sockets. Windows always does
+                return None
+            if (peer, own) in pids and access_lists.user_of_process(pids[peer, own]) == access_lists.current_user():
+                return None
+    return UNKNOWN_USER
 
 
 def _end(address: str) -> tuple[bytes, int]:

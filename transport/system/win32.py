@@ -19,6 +19,7 @@ _kernel = ctypes.WinDLL("kernel32", use_last_error=True)
 _security = ctypes.WinDLL("advapi32", use_last_error=True)
 _native = ctypes.WinDLL("ntdll")
 _sockets = ctypes.WinDLL("ws2_32")
+_network = ctypes.WinDLL("iphlpapi")
 
 
 def _declare(function: Any, returns: type | None, *parameters: type) -> Callable[..., Any]:
@@ -103,6 +104,7 @@ SuspendProcess = _declare(_native.NtSuspendProcess, None, HANDLE)
 TerminateJobObject = _declare(_kernel.TerminateJobObject, BOOL, HANDLE, DWORD)
 WaitForSingleObject = _declare(_kernel.WaitForSingleObject, None, HANDLE, DWORD)
 
+GetExtendedTcpTable = _declare(_network.GetExtendedTcpTable, None, LPVOID, LPVOID, BOOL, DWORD, DWORD, DWORD)
 WSAIoctl = _declare(_sockets.WSAIoctl, None, HANDLE, DWORD, LPVOID, DWORD, LPVOID, DWORD, LPVOID, LPVOID, LPVOID)
 
 ConvertSidToString = _declare(_security.ConvertSidToStringSidW, BOOL, LPVOID, LPVOID)
