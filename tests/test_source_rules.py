@@ -589,7 +589,6 @@ INTROSPECTING = (
     "mesh/extensions/tasks/execution/tracebacks.py",
     "mesh/extensions/tasks/journal/error_modules.py",  # reads a module in order not to run it
     "mesh/messaging/calls/registry.py",
-    "mesh/state/disk/index_definition.py",
     "transport/system/program_end.py",
 )
 

@@ -10,9 +10,8 @@ crash, a snapshot or a restored backup, only those ids and the blocks that diffe
 The rows also outlast a further index, and a model that gains fields (``signature``). New columns are then filled by
 themselves, and only the blocks that have a gained field are read again.
 
-All that holds only if the file is intact, and if the model reads a record as it did then: validators and factories
-can depend on anything. So a check derives each row from its record again, in the background. It corrects the rows that
-differ, and gives up a file whose structure is damaged.
+All that holds only if the file is intact. So a check derives each row from its record again, in the background. It
+corrects the rows that differ, and gives up a file whose structure is damaged.
 """
 
 from __future__ import annotations
@@ -62,7 +61,6 @@ SEARCHED_BLOCKS = 32  # blocks that one step searches for new fields, in about t
 # The sizes of a table that keeps its rows for a further index, or copies those of another model. A smaller one is built
 # again in milliseconds. For a larger one, SQLite's single statement would hold the loop for over 0.3 s.
 REUSED_ROWS = range(1000, 250_000)
-SAMPLES = 16  # ``spot_check`` checks about this many rows across the ids
 STALE_MAX = 1024  # noted ids beyond which a local write updates the index, so that a bulk load cannot outrun it
 UNSAVED_MIN = 8192  # changed rows that are not yet worth a commit, unless the table has got new blocks
 UNSAVED_MAX = 65_536  # changed rows that are, however large the table. This bounds the time of a commit
@@ -521,8 +519,8 @@ class Index:
         """Whether a later process can continue with its rows."""
         return bool(self._definition)
 
-    def resume(self, doc: DocumentWriter, definition: bytes, signature: Signature | None = None) -> bool:
-        """Save its rows from now on. Returns whether it continues with rows that were saved before.
+    def resume(self, doc: DocumentWriter, definition: bytes, signature: Signature | None = None) -> None:
+        """Save its rows from now on, and continue with rows that were saved before.
 
         Those must have been built with the same ``definition``, or by a model that ``signature`` extends. Raises
         ``Failure`` and msgspec's errors.
@@ -531,14 +529,16 @@ class Index:
             self._definition = definition
             self._signature = signature
             if self.table is not None:
-                return False
+                return
             notes = self.mirror.database.notes(self._name)
             if notes.get("definition", b"").removesuffix(WITH_KEYLESS).removesuffix(WITH_SCANNED) != definition:
-                return any(self._resume_from(doc, name) for name in self._other_versions(doc))
+                for name in self._other_versions(doc):
+                    if self._resume_from(doc, name):
+                        break
+                return
             summary = self._usable_summary(notes)
             if summary is not None:
                 self._continue_with(doc, summary, notes)
-            return summary is not None
 
     def _usable_summary(self, notes: Mapping[str, bytes]) -> Summary | None:
         from gossamer.crdt.tables.mirror_table import Summary
@@ -563,7 +563,7 @@ class Index:
         self._backlog.resume(ranges, unfilled)
         if summary.keyless:
             self._begin_fill(table)  # these keys are not counted yet, so some may be hashes of the other process
-        # A validator may depend on a setting, so a record that it has refused gets another try. It also logs again.
+        # A record that did not fit is read again, so that it is logged again.
         self._note_differences(doc, blocks, [*ids, *written, *table.invalid_ids()])
         self.table = table
         self._needs_all_columns |= summary.has_all_columns
@@ -651,19 +651,6 @@ class Index:
 
     # -- checking ------------------------------------------------------------------------------------------------------
 
-    def spot_check(self, doc: DocumentWriter) -> None:
-        """Check a sample of the rows. They come from an earlier process, whose code may have been different."""
-
-        def check() -> None:
-            if self.table is None:
-                return
-            ids = sorted(filter(self._backlog.is_current, {*_spread_ids(doc, self.key), *self.table.extreme_ids()}))
-            records, _ = self._convert(ids, plain_records(doc, self.key, ids))
-            if set(self.table.rows_of(*records)) != set(self.table.stored_rows(ids)):
-                self._backlog.add_all()
-
-        self.mirror.guarded(check)
-
     def begin_check(self) -> None:
         """Let ``check_step`` begin at the first row."""
         self._backlog.begin_check()
@@ -748,11 +735,6 @@ def _blocks(doc: DocumentWriter, key: str) -> Blocks:
 
 def _range_of(block: Block) -> Positions:
     return block.first, block.last + b"\0"
-
-
-def _spread_ids(doc: DocumentWriter, key: str) -> list[str]:
-    blocks, *_ = _blocks(doc, key)
-    return [msgspec.msgpack.decode(block.first) for block in blocks[:: len(blocks) // SAMPLES + 1]]
 
 
 def _ids_in_memory(doc: DocumentWriter, key: str) -> list[str]:

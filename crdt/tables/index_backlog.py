@@ -119,11 +119,6 @@ class Backlog:
         """Remove up to ``count`` ids, and return them sorted."""
         return sorted([self.ids.popitem()[0] for _ in range(min(len(self.ids), count))])
 
-    def is_current(self, id: str) -> bool:
-        """Whether the row of ``id`` is listed neither as stale nor as unfilled."""
-        ranges = (*self.ranges, *self.unfilled)
-        return id not in self.ids and not any(start <= position_of(id) < end for start, end in ranges)
-
 
 def _joined(ranges: list[Positions]) -> list[Positions]:
     """Return the ranges sorted, with overlapping ones merged."""

@@ -535,15 +535,6 @@ class MirrorTable:
 
     # -- checking ------------------------------------------------------------------------------------------------------
 
-    def extreme_ids(self) -> list[str]:
-        """The ids with the lowest and the highest value of each indexed field. A changed rule often shows there."""
-        return [
-            id
-            for at in range(self._keyless.start)
-            for direction in ("ASC", "DESC")
-            for (id,) in self._select("id", [Span(at)], f"ORDER BY c{at} {direction} LIMIT 1")
-        ]
-
     def is_sound(self, ids: Sequence[str]) -> bool:
         """Whether each of ``ids`` is either unfit, or has a row that is found through each SQLite index.
 

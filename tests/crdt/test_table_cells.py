@@ -166,18 +166,18 @@ def test_an_index_compares_a_registered_subclass_as_python_does(name):
         assert key_of(wanted, "").kind != HASHED, "each start would build the index again"
 
 
-def test_only_stored_indexes_with_a_registered_date_are_outdated_by_its_new_keys(monkeypatch):
+def test_the_stored_index_of_a_model_with_a_registered_type_is_never_reused():
     day = type("Day", (date,), {})
     register_type(day, date.toordinal, day.fromordinal)
     classes = [make_dataclass("Item", [("value", annotation)]) for annotation in (date, day, day | None)]
     for cls in classes:
         cls.__module__ = __name__
     models = [Model(converter_of(cls)) for cls in classes]
-    definition_of = index_definition.definition_of.__wrapped__
-    present = [*map(definition_of, models)]
-    assert present == [*map(definition_of, models)]
-    monkeypatch.setattr(index_definition, "REGISTERED_VERSION", b"")  # as in 0.6
-    assert [definition_of(model) in present for model in models] == [True, False, False]
+    assert [index_definition.definition_of(model) == index_definition.definition_of(model) for model in models] == [
+        True,
+        False,
+        False,
+    ]
 
 
 @dataclass

@@ -24,7 +24,7 @@ from gossamer.mesh.state.disk.index_files import IndexFiles
 from gossamer.mesh.state.disk.volume import VolumeFull, directory_of, disk_space
 from gossamer.mesh.state.replica.model.state import SpaceState
 from gossamer.mesh.state.replica.writing.writer import LogWriter
-from gossamer.transport.base import MILLISECOND, SECOND, StorageFault, Thread, Timer
+from gossamer.transport.base import MILLISECOND, StorageFault, Thread, Timer
 from gossamer.transport.system import at_fork
 
 if TYPE_CHECKING:
@@ -33,8 +33,6 @@ if TYPE_CHECKING:
     from gossamer.mesh.state.replica.statements import Statements
 
 STEPS_MAX = 16  # in one turn; the limit on time does not work in the simulator, whose clock stands still
-CHECK_AFTER_NS = 2 * SECOND  # keeps the check of a stored index from slowing the start of the program
-CHECK_REST_MULTIPLE = 2  # that check uses at most a third of a core
 CHECK_PAUSE_NS = 2 * MILLISECOND  # the shortest pause between two steps of a check
 CACHE_SHARE = 4  # SQLite's cache for the mirror of one space is `cache_bytes_max` divided by this
 
@@ -221,13 +219,11 @@ class Indexes:
             self._open_file(index.mirror)
         if not self._may_use_file:
             return
+        signature = None if has_own_code(index.model) else signature_of(index.model, VERSION)
         try:
-            is_resumed = index.resume(self._state.doc, definition_of(index.model), signature_of(index.model, VERSION))
+            index.resume(self._state.doc, definition_of(index.model), signature)
         except (Failure, UnicodeDecodeError, KeyError, msgspec.DecodeError):
             self.discard()
-            return
-        if is_resumed and has_own_code(index.model):
-            self._check_after_resume(index)
 
     def _lacks_space(self) -> bool:
         """Whether the volume is almost full. The mirror stops before the records do, since it can be derived again."""
@@ -260,15 +256,6 @@ class Indexes:
         )
 
     # -- checking ------------------------------------------------------------------------------------------------------
-
-    def _check_after_resume(self, index: Index) -> None:
-        """Check a stored index soon, since the model's own code may give other results in this run."""
-        try:
-            index.spot_check(self._state.doc)
-        except StorageFault:
-            index.invalidate(None)
-        index.begin_check()
-        self._continue_check(CHECK_REST_MULTIPLE, CHECK_AFTER_NS)
 
     def begin_check(self, rest_multiple: int) -> None:
         """Check all stored indexes in use in the background, unless a check is running."""

@@ -338,8 +338,6 @@ class Sale:
     cents: int
 
     def __post_init__(self):
-        from shop_limits import LEAST
-
         read.append(self)
         if self.cents < LEAST + int(os.environ.get("SHOP_EXTRA", 0)):
             raise ValueError("too little")
@@ -357,12 +355,10 @@ def model(tmp_path, monkeypatch):
     monkeypatch.setattr("sys.dont_write_bytecode", True)
 
     def forget():
-        for name in ("shop_model", "shop_limits"):
-            sys.modules.pop(name, None)
+        sys.modules.pop("shop_model", None)
 
     def load(least=0):
-        (tmp_path / "shop_model.py").write_text(MODEL)
-        (tmp_path / "shop_limits.py").write_text(f"LEAST = {least}")
+        (tmp_path / "shop_model.py").write_text(f"{MODEL}\nLEAST = {least}")
         forget()
         importlib.invalidate_caches()
         return importlib.import_module("shop_model")
@@ -379,7 +375,7 @@ async def settled(node):
 
 
 async def test_an_index_is_read_again_only_where_the_table_or_the_model_has_changed(tmp_path, model, monkeypatch):
-    monkeypatch.setattr("gossamer.mesh.state.replica.indexes.CHECK_AFTER_NS", 10**15)
+    monkeypatch.setattr("gossamer.mesh.state.disk.index_definition.has_own_code", lambda _: False)  # it only counts
 
     async def start(least=0, index="cents"):
         """The number of records that fit, and how many were read to learn that."""
@@ -401,7 +397,7 @@ async def test_an_index_is_read_again_only_where_the_table_or_the_model_has_chan
     count, read = await start()
     assert count == 700 and read > 690
     count, read = await start()
-    assert count == 700 and read <= 32  # the samples
+    assert count == 700 and read <= 32
     await write(some_sales(range(20), cents=10))
     count, read = await start()
     assert count == 700 and 15 < read < 130
@@ -422,18 +418,16 @@ async def test_a_validator_that_depends_on_a_setting_hides_no_record(tmp_path, m
             assert len(sales) == len(sales.select()) == count
 
 
-async def test_a_row_that_no_sample_shows_to_be_wrong_is_corrected_in_the_background(tmp_path, model, monkeypatch):
-    monkeypatch.setattr("gossamer.mesh.state.replica.indexes.CHECK_AFTER_NS", 0)
-    monkeypatch.setattr("gossamer.crdt.tables.index.Index.spot_check", lambda *_: None)
+async def test_the_first_query_follows_a_setting_that_affects_only_one_record(tmp_path, model, monkeypatch):
     async with node_in(tmp_path / "data") as node:
         sales = node.table("sales", model().Sale)
         node.table("sales", Sale).update(some_sales(range(300), cents=5) | {"s77": Sale("a", 0)})
         await settled(node)
+        assert len(sales) == 300
     monkeypatch.setenv("SHOP_EXTRA", "1")
     async with node_in(tmp_path / "data") as node:
         sales = node.table("sales", model().Sale)
-        assert len(sales) == 300
-        await eventually(lambda: len(sales) == 299)
+        assert len(sales) == 299
 
 
 @pytest.mark.parametrize("seed", SEEDS)
