@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from itertools import permutations
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -20,6 +21,14 @@ from gossamer.transport.base import ignore
 
 ME = NodeId(bytes(32))
 EPOCHS = [(number, owner) for number in range(1, 4) for owner in "ab"]
+
+
+@pytest.fixture(autouse=True, scope="module")
+def no_wait_for_earlier_parts() -> Iterator[None]:
+    """Requests arrive in order here, so that wait would only cost real time."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("gossamer.mesh.extensions.blobs.keeper.REORDER_S", 0)
+        yield
 
 
 class Disk:
