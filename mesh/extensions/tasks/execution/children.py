@@ -55,6 +55,7 @@ from gossamer.mesh.extensions.tasks.journal.entries import (
     Ended,
     Joined,
     QuestionId,
+    Role,
 )
 from gossamer.mesh.extensions.tasks.journal.errors import (
     NO_RETRY,
@@ -175,8 +176,9 @@ class Children:
         earlier = None if child is None or child.is_created else child.started
         # An earlier try may have succeeded unnoticed. With a new id there would be two children.
         id = self.engine.new_id() if earlier is None else earlier.id
-        is_in_saga = self._status.is_in_saga and not detached
-        submission = replace(submission, id=id, parent=self._status.id, role="in saga" if is_in_saga else "")
+        role: Role = "in saga" if self._status.is_in_saga and not detached else ""
+        is_in_undo = self._status.task.role == "undo"
+        submission = replace(submission, id=id, parent=self._status.id, role="undo" if is_in_undo else role)
         backoff = Backoff(AGAIN_S, AGAIN_MAX_S, self._rng)
         while True:
             if self._may_create(submission, id, earlier):

@@ -366,7 +366,7 @@ class TaskRun:
         own = self.own
         status = self.status
         is_complete = isinstance(end, Ended) and end.state == "completed"
-        if is_complete and status.task.role != "in saga":
+        if is_complete and not status.task.role:
             return end
         awaits_threads = status.is_in_saga and isinstance(end, Ended)
 

@@ -8,6 +8,7 @@ import weakref
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import copy_context
+from dataclasses import replace
 from functools import lru_cache, partial
 from math import inf
 from types import GenericAlias
@@ -18,6 +19,7 @@ from msgspec import Raw
 from gossamer.crdt.typed.hints import Unresolved
 from gossamer.mesh.base.loggers import escaping_logger
 from gossamer.mesh.core.function_threads import call_as_simulated_process
+from gossamer.mesh.extensions.agents.errors import NoProvider, ProvidersBusy
 from gossamer.mesh.extensions.agents.waiting import CURRENT_TRY, CurrentTry
 from gossamer.mesh.extensions.tasks.execution.attempt import STEP, UNWIND_S, RunningAttempt
 from gossamer.mesh.extensions.tasks.execution.forgotten import is_unstarted
@@ -25,7 +27,7 @@ from gossamer.mesh.extensions.tasks.execution.operations import REFUSAL_CHARS_MA
 from gossamer.mesh.extensions.tasks.execution.outcomes import deliver
 from gossamer.mesh.extensions.tasks.execution.replay import Operation, bounded_names
 from gossamer.mesh.extensions.tasks.execution.scheduler import Scope
-from gossamer.mesh.extensions.tasks.execution.step_options import Policy
+from gossamer.mesh.extensions.tasks.execution.step_options import UNDO_RETRY_S, Policy
 from gossamer.mesh.extensions.tasks.execution.step_process import StepProcess, pack
 from gossamer.mesh.extensions.tasks.execution.tracebacks import log_fields, traceback_of
 from gossamer.mesh.extensions.tasks.journal import failures, values
@@ -190,9 +192,9 @@ class Step:
         attempt = self._attempt
         operation = self._operation
         loop = asyncio.get_running_loop()
-        policy = self._policy.in_undo() if attempt.status.task.role == "undo" else self._policy
+        persists = attempt.status.task.role == "undo" and not self._policy.has_own_tries
         began = loop.time()
-        failed, last_try, first_ms = attempt.status.operations.failed_tries.get(self._name, (0, None, 0))
+        failed, last_try, first_ms, _ = attempt.status.operations.failed_tries.get(self._name, (0, None, 0, 0))
         if last_try is not None:
             now_ms = await attempt.own.clock.now_ms(first_ms, attempt.status.id)
             began = loop.time() - max(0, now_ms - first_ms) / 1000
@@ -214,7 +216,10 @@ class Step:
             error = self._error
             if error is None:
                 return await self._record()
-            pause_s = policy.pause_s(error, failed, attempt.retries, loop.time() - began, attempt.own.rng)
+            if persists:
+                pause_s = self._pause_in_undo_s(error)
+            else:
+                pause_s = self._policy.pause_s(error, failed, attempt.retries, loop.time() - began, attempt.own.rng)
             if pause_s is None:
                 return await self._record()
             failed += 1
@@ -225,6 +230,13 @@ class Step:
             # The limit has to last as long as this pause, or new tasks would use up the service before the next try.
             attempt.own.obey_rate_limit(error, is_retry=failed > 1)
             await self._pause(pause_s)
+
+    def _pause_in_undo_s(self, error: Exception) -> float | None:
+        """Return the pause before an undo's next try, or None. Time without a worker does not use up its period."""
+        attempt = self._attempt
+        failed, _, _, spent_ms = attempt.status.operations.failed_tries.get(self._name, (0, None, 0, 0))
+        policy = replace(self._policy, retries=None, retry_for_s=UNDO_RETRY_S)
+        return policy.pause_s(error, failed, attempt.retries, (spent_ms + self._duration_ms) / 1000, attempt.own.rng)
 
     async def _record_failed_try(self, error: Exception, pause_s: float) -> None:
         """Record a try, so that a restart resets neither the count of tries nor the pause."""
@@ -303,6 +315,22 @@ class Step:
             self._error = Uncertain(self._name, self._note)
             return await self._record()
         await attempt.safe_point(operation)
+        await self._start_once()
+        while attempt.status.task.role == "undo" and self._is_call:
+            error = self._error
+            # No handler has run after these errors, so the call can be made again.
+            if not isinstance(error, NoProvider | ProvidersBusy) or (pause_s := self._pause_in_undo_s(error)) is None:
+                break
+            await self._clear_start()
+            await self._record_failed_try(error, pause_s)
+            await self._pause(pause_s)
+            await self._start_once()
+        return await self._record()
+
+    async def _start_once(self) -> None:
+        """Commit the start of the ``once``, and call its function."""
+        attempt = self._attempt
+        operation = self._operation
         try:
             await self._commit_start()
         except asyncio.CancelledError:
@@ -314,8 +342,8 @@ class Step:
         attempt.end.unsure.add(self._name)
         await self._wait_for_function()
         if isinstance(self._error, _Withdrawn):
-            await self._withdraw()
-        return await self._record()
+            await self._clear_start()
+            await attempt.cleanup.stop_for_cancel(operation)
 
     async def _wait_for_function(self) -> None:
         """Run the function of a ``once`` in an asyncio task of its own, so that a cancel ends only this wait."""
@@ -389,8 +417,8 @@ class Step:
             return False
         return not operation.is_open or (self._attempt.status.request.do == "cancel" and not operation.is_cleanup)
 
-    async def _withdraw(self) -> None:
-        """Record that the ``once`` has not run, and wait for the task's interruption. This never returns."""
+    async def _clear_start(self) -> None:
+        """Record that the ``once`` has not run."""
         attempt = self._attempt
         operation = self._operation
         attempt.update()
@@ -398,9 +426,8 @@ class Step:
         attempt.end.unsure.discard(self._name)
         attempt.own.notify()
         await attempt.write(operation, Cleared(self._name, "start"))
-        # The interruption has waited until now, since a clean-up that makes this call would have found it uncertain.
+        # An interruption has waited until now, since a clean-up that makes this call would have found it uncertain.
         operation.has_run_once = False
-        await attempt.cleanup.stop_for_cancel(operation)
 
     async def _commit_start(self) -> None:
         """Return when a majority holds the start, no later owner can miss it, and no cancel came before it."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import timedelta
 from math import inf
 from random import Random
@@ -35,9 +35,9 @@ class Policy:
     has_process: bool = False
     retry_for_s: float | None = None
 
-    def in_undo(self) -> Policy:
-        """Return the policy for a step of an undo."""
-        return replace(self, retry_for_s=UNDO_RETRY_S) if self.retries is None and self.retry_for_s is None else self
+    @property
+    def has_own_tries(self) -> bool:
+        return self.retries is not None or self.retry_for_s is not None
 
     def pause_s(
         self, error: BaseException, failed: int, task_retries: int, elapsed_s: float, rng: Random
@@ -131,7 +131,8 @@ class Steps:
         raises ``Uncertain`` from then on. Of the options, only ``process`` and ``timeout`` apply to it.
 
         The function runs to its end: a cancel waits for it, and a timeout around this call ends only the wait. Directly
-        after ``ctx.undo``, a cancel withdraws a ``node.call`` that no agent has accepted yet.
+        after ``ctx.undo``, a cancel withdraws a ``node.call`` that no agent has accepted yet. In an undo,
+        such a call waits for an agent.
         """
         return self._step(name, function, arguments, named, self._policy, is_once=True)
 

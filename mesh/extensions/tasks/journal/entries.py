@@ -37,7 +37,7 @@ Priority: TypeAlias = Literal["high", "normal", "low"]
 # - "unchecked": it is read as "strict" if it fits, and otherwise as "loose".
 # - "outcomes": it is a list with errors among its items.
 Reading: TypeAlias = Literal["strict", "loose", "plain", "unchecked", "outcomes"]
-# A task is "in saga" if an ancestor has undos, which wait for its effects. It is an "undo" if it is one of those.
+# A task is "in saga" if an ancestor has undos, which wait for its effects. An "undo" is one of those, or below one.
 Role: TypeAlias = Literal["", "in saga", "undo"]
 CallKind: TypeAlias = Literal["once", "question", "child"]
 # The revision of a write and the number of keys that it has deleted, or else the arguments of its ``VersionMismatch``.

@@ -131,6 +131,7 @@ class FailedTries(NamedTuple):
     total: int
     last: TryFailed
     first_ms: int  # when the period of ``retry_for`` began
+    spent_ms: int  # in these tries and their pauses, so without the time in which the task had no worker
 
 
 @dataclass(slots=True)
@@ -160,7 +161,8 @@ class OperationRecords:
         earlier = self.failed_tries.get(entry.name)
         total = 1 if earlier is None else earlier.total + 1
         first_ms = entry.at_ms if earlier is None else earlier.first_ms
-        self.failed_tries[entry.name] = FailedTries(total, entry, first_ms)
+        spent_ms = entry.duration_ms + entry.pause_ms + (0 if earlier is None else earlier.spent_ms)
+        self.failed_tries[entry.name] = FailedTries(total, entry, first_ms, spent_ms)
         self.frontier = entry.name
 
     def add_cancel(self, entry: Cancelled, position: int) -> None:

@@ -10,6 +10,7 @@ import pytest
 from gossamer import Agent, Fatal, TaskContext, TaskFailed, TaskOver, UnknownTask
 from gossamer.mesh.extensions.tasks.cli.task_check import check_task
 from gossamer.sim import World, survives
+from tests.mesh.extensions.tasks.support import start
 from tests.test_docs import Reader, blocks
 
 
@@ -369,3 +370,75 @@ def test_a_check_of_new_code_covers_the_recorded_undos(trips, deploy):
 def test_the_guide_runs_as_typed(tmp_path):
     with ExitStack() as cleanup:
         Reader(tmp_path, cleanup).follow(blocks("docs/guides/sagas.md"))
+
+
+def fail_with_undo(world, undo, define=lambda agent: None):
+    """Return the only node of a mesh, after its task with ``undo`` has failed."""
+
+    def define_all(agent):
+        define(agent)
+        agent.task("back")(undo)
+
+        @agent.task("order")
+        async def order(ctx: TaskContext):
+            await ctx.undo("payment", "back")
+            raise Fatal("sold out")
+
+    (host,) = start(world, 1, define_all)
+    world.run_in(host, host.node.submit("order"))
+    world.run_for(120)
+    return host
+
+
+@pytest.mark.parametrize("in_child", [False, True])
+def test_an_undo_and_its_child_are_tried_again_after_eight_days_without_power(in_child):
+    refunds = []
+    is_down = True
+
+    async def refund():
+        if is_down:
+            raise ConnectionError
+        refunds.append("refund")
+
+    async def work(ctx: TaskContext):
+        await ctx.step("refund", refund)
+
+    async def delegate(ctx: TaskContext):
+        await (await ctx.submit("work"))
+
+    with World(seed=1, skip_idle=True) as world:
+        host = fail_with_undo(world, delegate if in_child else work, lambda agent: agent.task("work")(work))
+        host.stop()
+        world.run_for(8 * 86_400)
+        host.restart()
+        world.run_for(600)
+        is_down = False
+        world.run_for(600)
+    assert refunds == ["refund"]
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+@pytest.mark.parametrize("raises", [False, True])
+def test_a_once_in_an_undo_waits_for_its_agent_and_calls_it_once(crashes, raises):
+    refunds = []
+    agents = []
+    bank = Agent("bank")
+
+    @bank.capability("refund")
+    async def refund():
+        refunds.append("refund")
+        if raises:
+            await bank.node.call("absent")
+
+    async def back(ctx: TaskContext):
+        await ctx.once("refund", agents[-1].node.call, "refund")
+
+    with World(seed=1, skip_idle=True) as world:
+        host = fail_with_undo(world, back, agents.append)
+        if crashes:
+            host.crash()
+            host.restart()
+            world.run_for(600)
+        host.node.add(bank)
+        world.run_for(1200)
+    assert refunds == ["refund"]
