@@ -34,7 +34,11 @@ async def replay_or_perform(
     With ``is_repeated`` it is performed even if it has an outcome.
     """
     assert operation.order is not None
+    had_effects_to_replay = attempt.calls.replay_check.has_effects_to_replay
     attempt.calls.replay_check.compare(operation)
+    if had_effects_to_replay and not attempt.calls.replay_check.has_effects_to_replay:
+        # A new call in another branch may wait for that.
+        attempt.own.notify()
     if attempt.calls.replay_check.differences and operation.parent is not None and not operation.is_in_once:
         # The rest of the enclosing step is new work.
         await attempt.stop_for_differences(operation)
@@ -76,9 +80,8 @@ async def _admit_new_call(attempt: RunningAttempt, operation: Operation) -> None
         if check.skipped_by(operation):
             await _wait_for_branches(attempt, operation)
     except asyncio.CancelledError:
-        # The wait may have used up a timeout of the function, which must not take its path for that.
+        # If the wait has used up a timeout, the difference keeps the function from taking its path for that.
         if attempt.why is None:
-            operation.was_paused = True
             check.judge(operation)
         raise
     check.judge(operation)
@@ -94,6 +97,7 @@ async def _wait_for_branches(attempt: RunningAttempt, operation: Operation) -> N
     ends = loop.time() + BRANCH_S
     pause_s = POLL_S
     idle_polls = 0
+    is_effect = operation.call is not None and operation.call.kind != "question"
     operation.awaits_branches = True
     try:
         while idle_polls < IDLE_POLLS and not check.differences and (skipped := check.skipped_by(operation)):
@@ -105,7 +109,7 @@ async def _wait_for_branches(attempt: RunningAttempt, operation: Operation) -> N
             )
             may_come = is_on_the_way or (is_active and loop.time() < ends)
             idle_polls = 0 if may_come else idle_polls + 1
-            await attempt.wait(operation, lambda: False, pause_s)
+            await attempt.wait(operation, lambda: is_effect and not check.has_effects_to_replay, pause_s)
             # Without a slot, the other branches could not have advanced.
             await attempt.resume(operation)
             pause_s = min(2 * pause_s, POLL_MAX_S)

@@ -68,6 +68,11 @@ class ReplayCheck:
         more = len(self.differences) - SHOWN_MAX
         return f"{text}; and {more} more" if more > 0 else text
 
+    @property
+    def has_effects_to_replay(self) -> bool:
+        """Whether a recorded ``once`` or child may still have to be called."""
+        return any(call.kind != "question" for call in self._missing.values())
+
     def hold_for_decision(self, reason: str) -> None:
         """Let no new work begin until a person has decided about an interrupted critical section, or a lost child."""
         self.decision_reason = reason
