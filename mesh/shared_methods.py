@@ -110,7 +110,8 @@ class Work:
         In a step of a task, the call waits while all providers are full. That counts for its ``timeout``.
 
         - ``arguments``: a dict by parameter name.
-        - ``timeout``: the time limit in seconds, or None.
+        - ``timeout``: the time limit in seconds, or None. In a ``once``, the default limits only the wait for a slot,
+          and a call that has begun is awaited for an hour.
         - ``retries``: how often a call that may have run is repeated at another provider. The default is 2 if the
           capability is idempotent, else 0. It is never repeated after ``Fatal``.
         - ``stream``: return an async iterator over the items that the function yields.

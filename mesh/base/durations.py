@@ -7,7 +7,12 @@ from typing import overload
 
 SECONDS_MAX = 1e11  # about 3,000 years; a longer duration is reduced to this
 
-CALL_S = 30.0  # the default timeout for the call of an agent
+
+class DefaultLimit(float):
+    """A time limit in seconds that the program has not given. It yields where it would decide a result."""
+
+
+CALL_S: float = DefaultLimit(30.0)  # the default timeout for the call of an agent
 
 
 @overload

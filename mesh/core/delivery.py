@@ -81,19 +81,19 @@ class Delivery:
         self.held = Shares(BYTES_MAX, BYTES_LEAST)  # one limit for requests and streams
         self.held_for_messages = Shares(BYTES_MAX, BYTES_LEAST)
         held_for_mesh = Shares(BYTES_MAX, BYTES_LEAST)
-        self._tasks = HandlerTasks(env, identity.id, progress.notify)
+        self.tasks = HandlerTasks(env, identity.id, progress.notify)
         self._progress = progress
         self._drain_s = config.drain_s
         self._intake = Intake(identity.id, registry)
         self._advice = "they need a longer grace period"  # for the handlers that a stop abandons
         self._grace_ends = inf  # a second call of ``stop`` can shorten the wait for handlers
         self.handlers = Handlers(
-            env, registry, self.out, handler_s=config.handler_s, answers=self.answers, tasks=self._tasks,
+            env, registry, self.out, handler_s=config.handler_s, answers=self.answers, tasks=self.tasks,
             items_of=self.streams.items_of, held=self.held, held_for_mesh=held_for_mesh, begun=self.begun, drop=drop,
             held_for_messages=self.held_for_messages, overflow=self._overflow, intake=self._intake,
         )  # fmt: skip
         self.feeds = StreamSenders(
-            env, registry, self.out, on_fault=on_fault, tasks=self._tasks, items_of=self.streams.items_of,
+            env, registry, self.out, on_fault=on_fault, tasks=self.tasks, items_of=self.streams.items_of,
             held=self.held, held_for_mesh=held_for_mesh, begun=self.begun, first=first, drop=drop, intake=self._intake,
         )  # fmt: skip
         self.outbox = Outbox(
@@ -105,7 +105,7 @@ class Delivery:
             env,
             storage,
             self.out,
-            tasks=self._tasks,
+            tasks=self.tasks,
             take=self.handlers.take,
             commit=spaces.batch.add,
             variables_of=self.outbox.variables_of,
@@ -191,7 +191,7 @@ class Delivery:
 
     def on_stop_called(self, grace_s: float | None) -> None:
         """If a handler has called ``stop``, neither wait for it nor report it. The first grace period to end counts."""
-        self._tasks.on_stop_called()
+        self.tasks.on_stop_called()
         self._progress.notify()
         if grace_s is not None:
             self._grace_ends = min(self._grace_ends, self._env.mono() + grace_s * SECOND)
@@ -277,4 +277,4 @@ class Delivery:
 
     async def wait_for_clean_ups(self) -> None:
         """Give the handlers that ``close`` has cancelled ``drain_s`` to end."""
-        await self._tasks.wait_for_clean_ups(self._drain_s)
+        await self.tasks.wait_for_clean_ups(self._drain_s)

@@ -357,6 +357,10 @@ class Context:
         mesh with invitations the sender needs the role writer, unless a manifest of gossamer declares another."""
         self.node.on(self._hidden(name), timeout=timeout)(handler)
 
+    def extend_handler(self, until: float) -> None:
+        """Move the time limit of the request handler that calls this to the event loop time ``until``."""
+        self._runtime.delivery.tasks.extend(until)
+
     def request(self, to: NodeId, name: str, body: Any = None, *, timeout: float | None) -> Coroutine[Any, Any, Any]:
         """Send a request to the handler that a member has passed to ``serve``. Raises what ``node.request`` raises."""
         return self.node.request(to, self._hidden(name), body, timeout=timeout)

@@ -14,6 +14,7 @@ from typing import Any, Generic, Protocol
 import msgspec
 
 from gossamer.crdt.typed.plain import plain
+from gossamer.mesh.base.durations import DefaultLimit
 from gossamer.mesh.base.errors import (
     AnswerLost,
     BodyInvalid,
@@ -40,7 +41,7 @@ from gossamer.mesh.extensions.agents.records import AgentEntry, may_call
 from gossamer.mesh.extensions.agents.reserved_slots import STARVED_S
 from gossamer.mesh.extensions.agents.results import Marked, as_type
 from gossamer.mesh.extensions.agents.spaces import SPACE
-from gossamer.mesh.extensions.agents.waiting import CURRENT_TRY, SERVES_STEP, CurrentTry
+from gossamer.mesh.extensions.agents.waiting import CURRENT_TRY, ONCE_CALL_S, SERVES_STEP, CurrentTry
 from gossamer.mesh.extensions.agents.wire import FULL, INVALID, RETRY_AFTER, SENT, Answer, Ask, as_body, handler_name
 from gossamer.mesh.messaging.content.part import is_parts
 from gossamer.mesh.messaging.content.received import Encoded
@@ -236,6 +237,8 @@ class Caller:
                 tries.allow_withdrawal()
             node, entry, capability = offer
             left = None if deadline is None else max(0.001, deadline + tries.extra_s - self._clock())
+            if isinstance(timeout, DefaultLimit):
+                left = ONCE_CALL_S.get() or left
             started_ns, transfer = self._record_start(offer), self._transfers.open()
             try:
                 name = handler_name(entry.namespace, entry.name, capability.name)
@@ -532,6 +535,7 @@ class Caller:
             transfer=transfer.id,
             is_parts=None if selector.is_external else is_parts(arguments),  # a client's are plain values already
             is_in_step=CURRENT_TRY.get() is not None or SERVES_STEP.get(),
+            is_in_once=bool(ONCE_CALL_S.get()),
         )
         if ask.is_in_step:
             ask = replace(ask, knows_rate_limits=True, is_starved=tries.is_starved_step)

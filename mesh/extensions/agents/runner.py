@@ -12,6 +12,7 @@ from typing import Any, Literal, Protocol
 import msgspec
 
 from gossamer.crdt.typed.plain import plain
+from gossamer.mesh.base.durations import CALL_S, DefaultLimit
 from gossamer.mesh.base.error_texts import leaves
 from gossamer.mesh.base.errors import MeshError
 from gossamer.mesh.base.loggers import escaping_logger
@@ -34,7 +35,7 @@ from gossamer.mesh.extensions.agents.provider_choice import LIMIT_USUAL
 from gossamer.mesh.extensions.agents.records import AgentEntry, may_call
 from gossamer.mesh.extensions.agents.reserved_slots import Reservations
 from gossamer.mesh.extensions.agents.results import marked
-from gossamer.mesh.extensions.agents.waiting import CURRENT_TRY, HOLDER, SERVES_STEP
+from gossamer.mesh.extensions.agents.waiting import CURRENT_TRY, HOLDER, ONCE_CALL_S, SERVES_STEP
 from gossamer.mesh.extensions.agents.wire import (
     FULL,
     INVALID,
@@ -374,6 +375,11 @@ class Runner:
         except msgspec.ValidationError as wrong:
             raise ArgumentsRefused(f"malformed agent call: {wrong}") from None
         SERVES_STEP.set(ask.is_in_step)
+        ONCE_CALL_S.set(0.0)
+        if ask.is_in_once and not function.is_stream:
+            ONCE_CALL_S.set(max(CALL_S, request.deadline - asyncio.get_running_loop().time()))
+            if isinstance(function.timeout, DefaultLimit):
+                self._context.extend_handler(request.deadline + function.timeout)
         if ask.is_large:
             try:
                 arguments = await fetch_arguments(self._node, request.sender, ask.transfer)

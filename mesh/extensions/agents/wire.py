@@ -45,6 +45,7 @@ class Ask(msgspec.Struct, array_like=True, frozen=True):
     may_yield: bool = False
     wants_traceback: bool = False
     job: int = 0  # distinguishes the jobs of the sender; 0 outside of a job
+    is_in_once: bool = False  # the function's default time limit then begins when the caller's has passed
 
 
 class Answer(msgspec.Struct, array_like=True, frozen=True):

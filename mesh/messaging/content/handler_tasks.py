@@ -119,6 +119,12 @@ class HandlerTasks:
     def current(self) -> HandlerTask:
         return self._started[asyncio.current_task()]
 
+    def extend(self, until: float) -> None:
+        """Move the time limit of the running handler to that loop time, unless it was cancelled."""
+        current = self.current()
+        if current.limit is not None and not current.limit.expired() and current.clean_up_timer is None:
+            current.limit.reschedule(until)
+
     def variables_of(self, sender: NodeId) -> Context | None:
         """Return the context of the caller whose message is being delivered, if that caller is local."""
         return copy_context() if sender == self._me else None

@@ -27,7 +27,7 @@ from msgspec import Raw
 
 from gossamer.mesh.core import function_threads as threads
 from gossamer.mesh.extensions.agents.fingerprints import Fingerprint
-from gossamer.mesh.extensions.agents.waiting import CURRENT_TRY, HOLDER
+from gossamer.mesh.extensions.agents.waiting import CURRENT_TRY, HOLDER, ONCE_CALL_S
 from gossamer.mesh.extensions.tasks.execution import outcomes
 from gossamer.mesh.extensions.tasks.execution.attempt_parts import (
     AttemptCalls,
@@ -236,6 +236,7 @@ class RunningAttempt:
     async def _call(self, function: Callable[..., Any], named: Mapping[str, Any]) -> Any:
         STEP.set(None)
         CURRENT_TRY.set(None)
+        ONCE_CALL_S.set(0.0)
         enter_key_scope(f"task {self.status.id}".encode(), self.status.task.namespace)
         # Asyncio tasks that the function starts inherit this variable. They must not keep the attempt in memory.
         HOLDER.set(weakref.ref(self))
@@ -273,6 +274,9 @@ class RunningAttempt:
         def on_awaitable() -> None:
             self.is_plain = False  # it is async after all, as under a plain decorator
 
+        if (step := STEP.get()) is not None and step.is_once and (this_try := CURRENT_TRY.get()) is not None:
+            # This needs no reset, since the function of a ``once`` has its own asyncio task.
+            ONCE_CALL_S.set(ONCE_S if this_try.timeout_s == inf else max(ONCE_S, this_try.timeout_s))
         jobs = threads.ExecutorJobs(lambda: self.status.is_in_saga)
         token = threads.JOBS.set(jobs)
         try:
