@@ -14,7 +14,7 @@ from functools import partial
 
 import msgspec
 
-from gossamer.mesh.messaging.calls.idempotency import WINDOW_NS, IdempotencyTable, Slot
+from gossamer.mesh.messaging.calls.idempotency import IdempotencyTable, Slot, window_ns
 from gossamer.mesh.messaging.content.metadata import KeyScope
 from gossamer.mesh.messaging.durable.message import number_bytes
 from gossamer.mesh.state.disk.journal import Journal, nothing
@@ -63,9 +63,10 @@ class AnswerStore:
             record = _decode(raw)
             number = int.from_bytes(key, "big")
             # A clock that was set back must not extend the life of an answer beyond one window.
-            left = min(record.until * MILLISECOND - wall, WINDOW_NS)
+            left = min(record.until * MILLISECOND - wall, window_ns(record.scope))
             slot = NodeId(record.sender), record.handler, record.key
             self.once.restore(number, slot, record.body, mono + left, record.scope)
+        self.once.expire(mono)
         self._schedule_delete()
 
     @property
@@ -83,9 +84,10 @@ class AnswerStore:
         if self._storage is None or self._journal.is_closed:  # the handler may have stopped this node
             done(None)
             return
-        until = max(0, self._env.now() + WINDOW_NS) // MILLISECOND
+        scope = self.once.scope_of(slot)
+        until = max(0, self._env.now() + window_ns(scope)) // MILLISECOND
         sender, handler, key = slot
-        record = _encode(_Record(bytes(sender), handler, key, until, body, self.once.scope_of(slot)))
+        record = _encode(_Record(bytes(sender), handler, key, until, body, scope))
         self._commit(
             [(ANSWERS, number_bytes(number), record)], [], saved=partial(done, None),
             lost=partial(self._on_lost, slot, done),

@@ -107,6 +107,7 @@ class KeyScope(NamedTuple):
 
     id: Annotated[bytes, Meta(min_length=ID_BYTES, max_length=ID_BYTES)]
     namespace: Annotated[str, Meta(max_length=MORE_BYTES_MAX)] = "default"
+    is_task: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -94,9 +94,9 @@ key_scope: ContextVar[KeyScope | None] = ContextVar("gossamer.key_scope", defaul
 """The task or client for which the running code makes its calls."""
 
 
-def enter_key_scope(caller: bytes, namespace: str = "default") -> None:
+def enter_key_scope(caller: bytes, namespace: str = "default", *, is_task: bool = False) -> None:
     """Let the keyed calls of the current context count as those of ``caller``, whichever node sends them."""
-    key_scope.set(KeyScope(fingerprint(caller), namespace))
+    key_scope.set(KeyScope(fingerprint(caller), namespace, is_task))
     handling.set(None)  # the context may be a copy of a handler's
 
 

@@ -237,7 +237,7 @@ class RunningAttempt:
         STEP.set(None)
         CURRENT_TRY.set(None)
         ONCE_CALL_S.set(0.0)
-        enter_key_scope(f"task {self.status.id}".encode(), self.status.task.namespace)
+        enter_key_scope(f"task {self.status.id}".encode(), self.status.task.namespace, is_task=True)
         # Asyncio tasks that the function starts inherit this variable. They must not keep the attempt in memory.
         HOLDER.set(weakref.ref(self))
         if self._is_held(None):

@@ -115,6 +115,54 @@ def test_the_keys_of_a_task_outlast_a_restart_of_the_receiver(world: World) -> N
     assert world.run_in(three, request_as_task(three, b"second")) == 2
 
 
+@pytest.mark.parametrize(("days", "charges"), [(0.01, [7]), (6.9, [7]), (7.1, [7, 7])])
+def test_a_task_that_loses_power_during_its_call_finds_the_answer_for_a_week(days: float, charges: list[int]) -> None:
+    store = Agent("shop")
+
+    @store.task("order")
+    async def order(ctx: TaskContext) -> Any:
+        return await ctx.step("pay", store.node.call, "charge", 7, key=ctx.id)
+
+    with World(seed=1, skip_idle=True) as world:
+        bank, worker = world.spawn(names=["bank", "worker"])
+        charged = list[int]()
+        open_bank(bank, charged)
+        worker.node.add(store)
+        world.run_for(3)
+        task_id = world.run(worker.node.submit("order")).id
+        world.run_for(2)
+        worker.crash()
+        world.run_for(700)
+        bank.crash()
+        world.run_for(days * 86_400)
+        bank.restart()
+        open_bank(bank, charged)
+        worker.restart()
+        world.run_for(10)
+        worker.node.add(store)
+        world.run_for(60)
+        assert world.run(worker.node.task(task_id).result()) == len(charges)
+        assert charged == charges
+
+
+def test_the_answers_of_tasks_and_of_others_do_not_evict_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(idempotency, "ANSWERS_MAX", 8)
+    table, sender = IdempotencyTable(), NodeId(bytes(32))
+    scopes = {"task": KeyScope(bytes(16), is_task=True), "client": KeyScope(b"\1" * 16), "node": None}
+    slots = [(sender, kind, str(number)) for kind in ("node", "task", "client") for number in range(6)]
+    for slot in slots:
+        table.begin(slot, scopes[slot[1]])
+        table.keep(slot, b"paid", 0)
+        table.end(slot)
+
+    def kept(now: int) -> list[Any]:
+        return [slot for slot in slots if table.answer(slot, now)]
+
+    assert kept(0) == slots[8:12] + slots[14:]
+    assert kept(idempotency.WINDOW_NS) == slots[8:12]
+    assert kept(idempotency.TASK_WINDOW_NS) == []
+
+
 def test_only_a_node_that_could_run_a_task_gets_its_answers(world: World) -> None:
     bank, one, two, outsider, reader = invited(
         world, bank="writer", one="writer", two="writer", outsider="writer", reader="reader"
