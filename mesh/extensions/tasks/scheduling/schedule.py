@@ -1,7 +1,7 @@
 """Scheduled tasks (``cron=``). Each node with an agent of that name submits a run under the same key, so it runs once.
 
-A time at which the node has no quorum counts as missed. The latest missed run is made up later, and a run is skipped
-while the previous one has not ended.
+A time at which the node has no quorum counts as missed. The latest missed run is made up later. While the previous run
+has not ended, that one waits, and a run that is on time is skipped.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from gossamer.mesh.extensions.records.task_names import RESTORED_AT, SCHEDULES
 from gossamer.mesh.extensions.storage.errors import KeepersUnreachable
 from gossamer.mesh.extensions.tasks.api.handle import TaskHandle
 from gossamer.mesh.extensions.tasks.journal.errors import KeyTaken, UnknownTask
+from gossamer.mesh.extensions.tasks.journal.status import Status
 from gossamer.mesh.extensions.tasks.journal.wire import id_of
 from gossamer.mesh.extensions.tasks.scheduling.schedule_state import Registers, Run, read_time
 from gossamer.mesh.migrations.shared_schedules import SharedSchedule
@@ -41,6 +42,8 @@ class Submitter(Protocol):
 
     async def submit(self, name: str, arguments: Any, **options: Any) -> TaskHandle: ...
     def task(self, id: str) -> TaskHandle: ...
+    def can_run(self, status: Status) -> bool: ...
+    def reason_of(self, status: Status, missing: list[str]) -> str: ...
 
 
 class Schedule:
@@ -60,6 +63,7 @@ class Schedule:
         self._needs_quorum = function.quorum
         self._cron = function.cron
         self._arguments = function.arguments
+        self._own_version = function.version or ""
         # The arguments may not fit another version of the function.
         self._version = None if function.arguments is None else function.version
         # The key of a run prevents a second one only while the run is kept.
@@ -97,8 +101,10 @@ class Schedule:
                         awaited_ms = due_ms
                         was_cut_off = False
                         await asyncio.sleep(MAKE_UP_AFTER_S)
-                    else:
-                        await self._submit_or_skip(due_ms, last_ms, now_ms)
+                    elif not await self._submit_or_skip(due_ms, last_ms, now_ms):
+                        # No event reports the end of the previous run.
+                        again_s = min(CHECK_EVERY_S, (self._cron.next(now_ms) - now_ms) / 1000)
+                        await self._sleep_towards(self._context.clock() + again_s + 0.001)
                     continue
                 wait_s = (self._cron.next(now_ms) - now_ms) / 1000
                 was_cut_off = False
@@ -162,8 +168,8 @@ class Schedule:
         # While nodes have different schedules, each stores its own in turn. So the stored time may be another one's.
         return min(began_ms, self._get("since") or 0)
 
-    async def _submit_or_skip(self, due_ms: int, last_ms: int, now_ms: int) -> None:
-        """Submit the run of ``due_ms``, unless the one before has not ended."""
+    async def _submit_or_skip(self, due_ms: int, last_ms: int, now_ms: int) -> bool:
+        """Submit the run of ``due_ms``, unless the one before has not ended. Return False if it waits for that."""
         shared_key = self._shared.key_of(due_ms)
         run = Run(due_ms, shared_key or f"{self._agent}/{self._cron.name_of(due_ms)}")
         previous = max(filter(None, (self._own.last_run(), self._shared.last_run())), default=None)
@@ -172,9 +178,12 @@ class Schedule:
             log.warning(text, self._title, when(due_ms))
         elif previous and previous.key == run.key and previous.due_ms <= last_ms:
             log.info("the run %s was submitted earlier, by a node with another tz database", run.key)
-        elif previous and previous.key != run.key and await self._is_active(previous):
-            text = "the run of %s at %s is skipped: the run at %s has not ended"
-            log.warning(text, self._title, when(due_ms), when(previous.due_ms))
+        elif previous and previous.key != run.key and (obstacle := await self._obstacle(previous)):
+            if now_ms - due_ms > LATE_MS:
+                # The outage that has made this run late may have held up that one too.
+                self._warn("the missed run of %s waits: %s", f"the run at {when(previous.due_ms)} has not ended")
+                return False
+            log.warning("the run of %s at %s is skipped: %s", self._title, when(due_ms), obstacle)
         else:
             # This comes first. After a crash in between, the next run would otherwise overlook this one and overlap it.
             self._own.set("run", [*run])
@@ -183,6 +192,7 @@ class Schedule:
             await self._submit(run, None if shared_key else self._agent, now_ms)
         # This comes last, so that a failed submission is repeated. Another node may have got further meanwhile.
         self._set_last(max(due_ms, self._own.get("last") or 0, self._shared.last_ms()))
+        return True
 
     async def _submit(self, run: Run, agent: str | None, now_ms: int) -> None:
         is_late = now_ms - run.due_ms > LATE_MS
@@ -202,19 +212,27 @@ class Schedule:
                 by="schedule",
             )
 
-    async def _is_active(self, run: Run) -> bool:
-        """Whether that run is still under way.
+    async def _obstacle(self, run: Run) -> str:
+        """Describe that run if it is still under way, or return "".
 
         One run must not stop the schedule for as long as a member is down. So it counts as ended if no present member
-        knows of it, or if it stands still without a majority of its keepers, or until its key is settled.
+        knows of it or has its version, or if it stands still without a majority of its keepers, or until its key is
+        settled.
         """
         task = self._tasks.task(id_of(self._namespace, self._name, run.key))
         try:
             status = await task.refresh()
         except (UnknownTask, KeepersUnreachable):
-            return False
+            return ""
+        # Unlike ``task.reason``, this does not make the handle follow the task.
+        reason = self._tasks.reason_of(status, task.missing_keepers())
+        text = f"the run at {when(run.due_ms)} has not ended (task {task.id}{reason and ': '}{reason})"
         if status.is_over:
             # Its undos would reverse the work of the next run.
-            return status.has_undos and status.is_cleaning_up
+            return text if status.has_undos and status.is_cleaning_up else ""
+        has_other_version = (status.starts or status.version) and (status.version or "") != self._own_version
+        if has_other_version and not self._tasks.can_run(status):
+            log.warning("the schedule of %s continues, although %s", self._title, text)
+            return ""
         is_stalled = status.owner.is_backing_off and (status.submission.key_obstacle or task.missing_keepers())
-        return not is_stalled
+        return "" if is_stalled else text

@@ -400,3 +400,29 @@ def test_a_schedule_that_is_added_to_a_joined_node_begins_at_once(world: World) 
     clock(node.node.add(Agent("clock")))
     run_to(world, 61.0)
     assert clock.minutes == [1]
+
+
+@pytest.mark.parametrize(("size", "how"), [(1, "stop"), (3, "crash")])
+def test_a_missed_run_waits_for_the_one_that_the_outage_has_interrupted(world: World, size: int, how: str) -> None:
+    nodes = start(world, size, clock := Clock(world, seconds=100.0, cron="1-59/5 * * * *"))
+    run_to(world, 70.0)
+    for each in nodes:
+        getattr(each, how)()
+    run_to(world, 380.0)
+    for each in nodes:
+        each.restart()
+    run_to(world, 670.0)
+    assert clock.minutes == [1, 8, 11]
+
+
+def test_a_run_whose_version_is_gone_does_not_stop_its_schedule(world: World, caplog) -> None:
+    clock = Clock(world, seconds=30.0)
+    options = {"cron": "* * * * *", "version": 1}
+    (host,) = start(world, 1, lambda agent: clock.define(agent, options))
+    run_to(world, 70.0)
+    host.crash()
+    options["version"] = 2
+    host.restart()
+    run_to(world, 190.0)
+    assert clock.minutes == [1, 2, 3]
+    assert "no agent offers version 1" in caplog.text
