@@ -11,7 +11,7 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, Generic, Literal, Protocol, TypeAlias, TypeVar, overload
 
-from msgspec import Raw
+from msgspec import Raw, structs
 
 from gossamer.mesh.base.durations import seconds
 from gossamer.mesh.base.errors import Closed, MeshError
@@ -642,6 +642,15 @@ class TaskHandle(Generic[Result]):
                 values.check_answer(wait.returns, values.decode(raw))
             except values.ValueUnfit as wrong:
                 raise UnfitValue(f"the signal {name!r}", f"the task expects another type: {wrong}") from None
+        await self._write_signal(signal, status)
+
+    async def _write_signal(self, signal: Signaled, status: Status) -> None:
+        # The journal shows a timeout only once a node has recorded it, which may be long after the deadline.
+        for wait in status.inbox.waits.values():
+            if wait.name == signal.name and wait.until_ms is not None:
+                at_ms = await self._tasks.now_ms(wait.until_ms - wait.timeout_ms)
+                signal = structs.replace(signal, at_ms=at_ms)
+                break
         await self._command(signal, "a signal")
 
     def _signal_entry(self, name: str, raw: bytes, by: str, key: str | None, readings: tuple[bytes, ...]) -> Signaled:

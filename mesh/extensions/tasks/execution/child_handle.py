@@ -123,8 +123,7 @@ class ChildHandle(TaskHandle[Result]):
         await self._record_signal(name, send)
 
     async def _try_signal(self, signal: Signaled) -> None:
-        await self._refresh()
-        await self._command(signal, "a signal")
+        await self._write_signal(signal, await self._refresh())
 
     async def retry(self, by: str = "", *, from_step: str | None = None) -> None:
         """Raises ``Fatal``: the parent would keep the end that it has recorded."""

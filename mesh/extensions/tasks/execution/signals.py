@@ -88,14 +88,20 @@ class Receive:
         pairs = zip(status.inbox.named(self._name), waiting, strict=False)
         return next((signal for signal, operation in pairs if operation == self._operation.name), None)
 
+    def _is_late(self, signal: Signaled) -> bool:
+        """Whether it was sent after the deadline of this call, while the task had no worker. A later call gets it."""
+        wait = self._attempt.status.inbox.waits.get(self._operation.name)
+        return wait is not None and wait.until_ms is not None and signal.at_ms >= wait.until_ms
+
     async def _perform(self) -> Outcome:
         attempt = self._attempt
         operation = self._operation
         has_time = True
         while operation.name not in attempt.status.outcomes:
-            if self._next() is not None:
+            signal = self._next()
+            if signal is not None and not self._is_late(signal):
                 await self._take_in_turn()
-            elif has_time:
+            elif signal is None and has_time:
                 has_time = await self._wait()
             else:
                 await attempt.write(operation, TimedOut(operation.name, attempt.own.wall_ms()))

@@ -297,6 +297,7 @@ class Signaled(TimedEntry, frozen=True, tag="signaled"):
     by: str
     id: str
     readings: tuple[bytes, ...] = ()  # what else the words of a command may mean, if ``stored`` has another type
+    at_ms: int = 0  # when it was sent, if a call with a timeout was waiting for it
 
 
 class Receiving(TimedEntry, frozen=True, tag="receiving"):

@@ -264,3 +264,28 @@ def test_plain_tasks_and_the_blocking_form_use_signals() -> None:
 def test_survives_sends_signals() -> None:
     found = survives(Agent("shop").task("ship")(ship), signals=[("shipped", 7)], faults=["kill"])
     assert found.result == 7 and found.kills >= 2
+
+
+@pytest.mark.parametrize(("sent_s", "expected"), [(30, ["paid"]), (90, ["expired", "paid"])])
+def test_the_time_of_sending_decides_a_timeout_while_the_worker_is_off(world: World, sent_s: int, expected) -> None:
+    def define(agent: Agent) -> None:
+        @agent.task("order")
+        async def order(ctx: TaskContext) -> list[str]:
+            try:
+                return [await ctx.receive("payment", timeout=60)]
+            except TimeoutError:
+                return ["expired", await ctx.receive("payment", timeout=60)]
+
+    workers: set[str] = set()
+    desk, _, worker = start(world, 3, define, workers)
+    workers.add(worker.name)
+    worker.stop()
+    worker.restart()
+    task = submit(world, desk)
+    world.run_until(lambda: task.state == "scheduled", within=30)
+    worker.stop()
+    world.run_for(sent_s)
+    world.run_in(desk, task.signal("payment", "paid"))
+    world.run_for(100)
+    worker.restart()
+    assert result_of(world, desk, task) == expected
