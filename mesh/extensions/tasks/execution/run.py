@@ -593,6 +593,8 @@ class TaskRun:
             note = end_notes.cleanup_note(attempt)
             if note:
                 verdict = replace(verdict, error=f"{verdict.error}; {note}")
+        # The two lists share the space in the entry.
+        verdict = replace(verdict, handlers=bounded_names([*verdict.clears, *handlers])[len(verdict.clears) :])
         if isinstance(verdict, Ended):
             verdict = replace(verdict, cleaned_up=shown_names([*reversals, *handlers]))
             if self.status.has_undos:

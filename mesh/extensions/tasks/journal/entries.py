@@ -643,6 +643,7 @@ class AttemptFailed(TimedEntry, frozen=True, tag="attempt"):
     step: str = ""  # the step, question or child whose error led to this one
     traceback: str = ""
     is_pause_requested: bool = False  # by ``RetryAfter``, so the next owner keeps it too
+    handlers: tuple[str, ...] = ()  # the calls that have handled the error, as in a ``finally`` block
 
 
 class Parked(JournalEntry, frozen=True, tag="parked"):
@@ -687,6 +688,7 @@ class Ended(TimedEntry, frozen=True, tag="ended"):
     error_places: tuple[int, ...] = ()  # in a result that is a list; see ``values.without_errors``
     discards_undos: bool = False  # the task is from a backup, and may have completed since
     has_silent_owner: bool = False  # its coordinator has ended it, while the owner may still have been computing
+    handlers: tuple[str, ...] = ()  # as in ``AttemptFailed``
 
 
 class Requested(TimedEntry, frozen=True, tag="requested"):
