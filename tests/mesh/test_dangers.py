@@ -33,7 +33,7 @@ ORDINARY = """table-put table-add table-delete table-save table-revert table-imp
     dead-letters redeliver pending-letters invite admission leave cut heal put incr add remove field edit delete
     trust.cut blob-put blob-upload call call-stream explain-call client-plan client-read client-load client-note
     backup check route-dismiss latest-dead-letters pair backup.key-copies compact blob-confirm warming-up
-    table-import-missing"""
+    table-import-missing page-url page-token"""
 AUDITED_OTHERWISE = """consensus.lease trust.publish client-submit client-command task-submit task-wish
     task-answer task-signal task-resolve task-accept task-retry-from task-batch import-file"""
 
