@@ -20,6 +20,7 @@ from gossamer.transport.address import host_of, is_loopback
 
 # A page sends about 3 requests a second, and 25 when it loads. The control socket takes 512 at once, for all commands.
 LIMITS = Limits(requests_per_s=100.0, burst=1000, open_max=64, open_total_max=256)
+PROXY_HEADERS = ("forwarded", "x-forwarded-", "x-real-ip", "via")  # how the names of the headers that proxies add begin
 
 # "callers" need a token. So do "scrapers", unless they are on this machine and the server has only its own token.
 # "probes" also have no limits: a process whose probe is refused gets restarted.
@@ -86,9 +87,7 @@ class Access:
         self._named = {each.lower() for each in hosts}
         if wrong := sorted(each for each in self._named if not HOST.fullmatch(each)):
             raise ValueError(f"{option}-host {wrong[0]!r}: give NAME or NAME:PORT, such as mesh.example.com:8443")
-        own_hosts = {*LOOPBACK_HOSTS, host_of(address).lower()}
-        self._further_hosts = {*map(without_port, self._named)} - own_hosts
-        self._hosts = own_hosts | self._further_hosts
+        self._hosts = {*LOOPBACK_HOSTS, host_of(address).lower(), *map(without_port, self._named)}
         if not self._is_local:
             self._hosts.add(socket.gethostname().lower())
 
@@ -110,8 +109,12 @@ class Access:
             yield caller.name if caller is not None and self._admission.callers.scheme else ""
 
     def _is_direct(self, request: web.Request) -> bool:
-        """Whether the server is on loopback, and the request is not for the name of a proxy."""
-        return self._is_local and without_port(request.headers.get("Host", "").lower()) not in self._further_hosts
+        """Whether the server is on loopback, and neither its options nor the request show a proxy.
+
+        ``Host`` cannot decide this: a proxy passes on what its client has written there, or writes its own target.
+        """
+        is_forwarded = any(name.lower().startswith(PROXY_HEADERS) for name in request.headers)
+        return self._is_local and not self._named and not is_forwarded
 
     def _check_site(self, request: web.Request) -> None:
         """Check the host and the origin, against DNS rebinding and cross-site requests."""

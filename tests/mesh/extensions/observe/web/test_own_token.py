@@ -35,15 +35,25 @@ LINK = re.compile(r"page: (http://\S+/)#token=(\w+)")
 
 
 async def test_without_the_token_only_files_probes_and_local_metrics_are_served(tmp_path: Path) -> None:
-    async with served(tmp_path, host=("mesh.example",), write=True) as page:
+    async with served(tmp_path, write=True) as page:
         for path in ("", "app.js", "healthz", "readyz", "metrics"):
             status, text = await page.get(path, headers=NO_TOKEN)
             assert status == 200 and page.token not in text, path
         for headers, status in ((NO_TOKEN, 401), (bearer(TOKEN), 401), (bearer(page.token), 200)):
             assert (await page.post("session", headers=headers))[0] == status
             assert (await page.post("task-submit", {"name": "pay"}, headers=headers))[0] == status
-            assert (await page.get("metrics", headers={**headers, "Host": "mesh.example"}))[0] == status  # by a proxy
+            for name in ("Forwarded", "X-Forwarded-For", "X-Forwarded-Proto", "X-Real-IP", "Via"):
+                assert (await page.get("metrics", headers={**headers, name: "127.0.0.1"}))[0] == status, name
         assert (await page.post(f"status?token={page.token}", headers=NO_TOKEN))[0] == 401  # proxies log a query
+
+
+@pytest.mark.parametrize("proxy", ["mesh.example", "localhost:8443"])
+async def test_behind_a_proxy_the_metrics_need_the_token_under_any_name(tmp_path: Path, proxy: str) -> None:
+    async with served(tmp_path, host=(proxy,)) as page:
+        for host in (proxy, "localhost", "127.0.0.1"):
+            for headers, status in ((NO_TOKEN, 401), (bearer(page.token), 200)):
+                assert (await page.get("metrics", headers={**headers, "Host": host}))[0] == status, host
+        assert (await page.get("healthz", headers=NO_TOKEN))[0] == 200
 
 
 async def test_beyond_loopback_the_metrics_need_the_token(tmp_path: Path) -> None:
