@@ -1,4 +1,4 @@
-"""Connects an MCP ``notifications/cancelled`` to its call, and to the task that the call has started.
+"""Connects an MCP ``notifications/cancelled`` to its call, and to the task of a call without a key.
 
 Only that notification cancels a task. A call also ends when its connection closes, its client exits or the gateway
 stops, and the SDK reports all of these alike, by cancelling the handler. Then the task continues.

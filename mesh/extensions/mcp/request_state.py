@@ -26,6 +26,7 @@ class Round(msgspec.Struct, frozen=True):
     question: str
     after: int
     number: int
+    only_waits: bool = False  # see ``TaskCall``; it needs no HMAC, since the caller may cancel its task anyway
     mac: str = ""
 
     def encode(self, key: str) -> str:

@@ -88,19 +88,26 @@ class TaskCall:
     _after: int = 0
     _rounds: int = 0
     _form_key: str = ""
+    _only_waits: bool = True  # a cancel of the call then leaves the task running
 
     def __post_init__(self) -> None:
         self.progress.total = 1.0
 
     async def run(self, offer: Offer, arguments: Any, call: OpenCall) -> Result:
-        """Submit a task, and wait for its result or its question."""
+        """Submit a task, and wait for its result or its question.
+
+        A cancel of a call with a key ends only that wait. Clients send one at their timeout, and then repeat the call;
+        and the task may be that of another call.
+        """
         key = (self.ctx.meta or {}).get(KEY)
         if key is not None and not (isinstance(key, str) and 0 < len(key) <= KEY_CHARS_MAX):
             return failure(f"`{KEY}` must be a string of 1 to {KEY_CHARS_MAX} characters, got {key!r:.80}")
         with anyio.CancelScope(shield=True):  # without its id, the task of a cancelled call could not be canceled
             self._id = await self.access.submit(offer, arguments, key)
         log.info("the call of %r is the task %s", offer.name, self._id)
-        call.add_task(self.access, self._id, self.stopping)
+        self._only_waits = key is not None
+        if not self._only_waits:
+            call.add_task(self.access, self._id, self.stopping)
         return await self._wait(offer.result)
 
     async def answer(self, arguments: dict[str, Any]) -> Result:
@@ -151,7 +158,9 @@ class TaskCall:
         last = Round.decode(state)
         self._id = last.task
         self._rounds = last.number
-        call.add_task(self.access, self._id, self.stopping)  # ``access`` refuses to cancel that of another caller
+        self._only_waits = last.only_waits
+        if not self._only_waits:
+            call.add_task(self.access, self._id, self.stopping)  # ``access`` refuses to cancel that of another caller
         try:
             self.tool = ToolNames(await self.access.offers()).answer
             result, questions = await self._look_up()
@@ -250,7 +259,9 @@ class TaskCall:
         message = message_of(question)
         if self.ctx.protocol_version in MODERN_PROTOCOL_VERSIONS and self._rounds < ROUNDS_MAX:
             params = types.ElicitRequestFormParams(message=message, requested_schema=form.schema)
-            state = Round(self._id, question.name, self._after, self._rounds + 1).encode(self._form_key)
+            state = Round(self._id, question.name, self._after, self._rounds + 1, self._only_waits).encode(
+                self._form_key
+            )
             return types.InputRequiredResult(
                 input_requests={FIELD: types.ElicitRequest(params=params)}, request_state=state
             )

@@ -23,6 +23,7 @@ from gossamer import Agent, Node, TaskContext
 from gossamer.mesh.base.waits import wait_until
 from gossamer.mesh.extensions.http.callers import Caller
 from gossamer.mesh.extensions.mcp import sessions
+from gossamer.mesh.extensions.mcp.cancels import OpenCall
 from gossamer.mesh.extensions.mcp.server import MCPGateway
 from gossamer.mesh.extensions.mcp.tool_access import NodeToolAccess
 from tests.lan.lan import NEVER_S
@@ -240,6 +241,44 @@ async def test_the_end_of_answer_task_ends_only_its_wait(site: Site, waits: list
         await disconnect(site, waits, asyncio.create_task(client.call_tool("answer_task", asked | {"answer": True})))
     site.may_finish.set()
     assert await last_state(site.nodes[0], asked["task"]) == "completed"
+
+
+async def test_a_cancel_of_a_call_with_a_key_ends_only_its_wait(site: Site, waits: list[str]) -> None:
+    def call(id: int) -> asyncio.Task[Any]:
+        params = {"name": "task", "_meta": {"gossamer.key": "order-1"}}
+        return asyncio.create_task(site.post(session, 0, id=id, method="tools/call", params=params))
+
+    session = await site.session()
+    calls = []
+    for id in range(3):
+        calls.append(call(id))
+        await eventually(lambda: len(waits) == len(calls) and site.running == 1)
+    for id in (1, 0):  # a repeat, and the call that has started the task
+        await site.cancel(session, 0, id)
+        assert CANCELLED in (await calls[id]).text
+    site.may_finish.set()
+    assert "finished" in (await calls[2]).text
+
+
+@pytest.mark.parametrize(("first", "cancels"), [("plain", True), ("keyed", False), ("answer_task", False)])
+async def test_a_call_that_only_waits_still_does_after_a_form(
+    site: Site, monkeypatch, first: str, cancels: bool
+) -> None:
+    async def agree(*_: Any) -> types.ElicitResult:
+        tied.clear()
+        return types.ElicitResult(action="accept", content={"answer": True})
+
+    tied = list[str]()  # the tasks that a cancel of the last request would end
+    monkeypatch.setattr(OpenCall, "add_task", lambda call, access, id, stopping: tied.append(id))
+    site.may_finish.set()
+    async with MCPGateway(site.nodes[0]) as gateway, Client(gateway.url, elicitation_callback=agree) as client:
+        if first == "answer_task":
+            async with Client(gateway.url) as starter:
+                asked = next_call(await starter.call_tool("approved_task"))
+            result = await client.call_tool("answer_task", {"task": asked["task"], "answer": None, "wait": True})
+        else:
+            result = await client.call_tool("approved_task", meta={"gossamer.key": "k"} if first == "keyed" else None)
+    assert (result.content[0].text, bool(tied)) == ("finished", cancels)
 
 
 @pytest.mark.slow
