@@ -64,7 +64,7 @@ def answer_tool(name: str) -> types.Tool:
     properties = {
         "task": {"type": "string"},
         "answer": {"description": "The user's answer, as any JSON value."},
-        "question": {"type": "string", "description": "Which question. The default is the one that was shown last."},
+        "question": {"type": "string", "description": "Which question, as the result has named it. Always give it."},
         "after": {"type": "integer", "description": "Progress up to this event is not reported again."},
         "wait": {"type": "boolean", "description": "If true, the answer is ignored, and the call only waits."},
     }
@@ -121,37 +121,30 @@ class TaskCall:
         check_size(given.answer, "the answer")
         self._id = given.task
         self._after = given.after or 0
-        result, questions = await self._look_up()
+        result, task = await self._look_up()
         if not given.wait:
             question = given.question
-            if question is None and questions:
-                question = questions[0].name
-                if await self._is_late_for(question):
-                    await self._show(question)
-                    late = "The answer was not used, since the question that it was for is no longer open"
-                    return self._through_model(questions, late)
-            schema = next((each.schema for each in questions if each.name == question), None)
+            if question is None and (question := await self._implied_question(task)) is None:
+                unused = "The answer was not used: `question` is missing, and it may be for one that is no longer open"
+                return self._through_model(task.questions, unused) if task.questions else self._interrupted(unused)
+            schema = next((each.schema for each in task.unanswered if each.name == question), None)
             await self.access.answer(self._id, with_integers(given.answer, schema), question)
         return await self._wait(result)
 
-    async def _is_late_for(self, question: str) -> bool:
-        """Whether an answer that names no question was given before the client had this one."""
-        if not await self.access.was_shown(self._id, question):
-            return True
-        return self._after > 0 and self._after < await self._asked_at(question)
+    async def _implied_question(self, task: TaskInfo) -> str | None:
+        """The question that an answer without a name is for: the task's first one, while no other is open.
 
-    async def _show(self, question: str) -> None:
-        """Record that the client receives this question, with an ``after`` for which an answer is not late."""
-        await self.access.note_shown(self._id, question)
-        self._after = max(self._after, await self._asked_at(question))
-
-    async def _asked_at(self, question: str) -> int:
-        """The number of the first event with a question that the task has asked."""
+        After that, it may be a late or repeated answer to an earlier question. That the next one was sent to the client
+        proves nothing, since a client repeats a call when it has lost the response.
+        """
+        if len(task.unanswered) != 1:
+            return None
+        name = task.unanswered[0].name
         async with aclosing(self.access.events(self._id)) as events:
             async for event in events:
-                if event.text == question and (event.question is not None or event.state == "waiting_input"):
-                    return event.seq
-        return 0
+                if event.question is not None or event.state == "waiting_input":
+                    return name if event.text == name else None
+        return None
 
     async def resume(self, state: str, responses: Any, call: OpenCall) -> Result:
         """Continue a call that the client has repeated with a filled form."""
@@ -163,24 +156,24 @@ class TaskCall:
             call.add_task(self.access, self._id, self.stopping)  # ``access`` refuses to cancel that of another caller
         try:
             self.tool = ToolNames(await self.access.offers()).answer
-            result, questions = await self._look_up()
+            result, task = await self._look_up()
         except UnknownTask as unknown:
             return failure(f"the answer was not sent: {reason(unknown)}")
         except Exception as failed:  # noqa: BLE001 - the model has not seen the id yet
             return self._interrupted(f"the answer was not sent: {reason(failed)}")
         last.verify(self._form_key)
         self._after = last.after
-        questions.sort(key=lambda each: each.name != last.question)
+        questions = sorted(task.questions, key=lambda each: each.name != last.question)
         if not isinstance(filled := (responses or {}).get(FIELD), types.ElicitResult):
             return await self._wait(result)  # which asks again
         if not questions or questions[0].name != last.question or not (form := form_for(questions[0].schema)):
             return self._interrupted(f"the answer was not used, since {last.question!r:.200} is no longer open")
         return await self._deliver(questions, form, filled) or await self._wait(result)
 
-    async def _look_up(self) -> tuple[Schema, list[Question]]:
-        """The schema of the task's result, and its questions. Raises an error for the task of another caller."""
+    async def _look_up(self) -> tuple[Schema, TaskInfo]:
+        """The schema of the task's result, and its status. Raises an error for the task of another caller."""
         info = await self._info()
-        return await result_schema(self.access, info), info.questions
+        return await result_schema(self.access, info), info
 
     async def _info(self) -> TaskInfo:
         info = await self.access.info(self._id)
@@ -195,7 +188,6 @@ class TaskCall:
                 if has_extension(self.ctx):
                     return created(self._id, await self._info())
                 while isinstance(found := await self._follow(result), list):
-                    await self._show(found[0].name)
                     if (asked := await self._ask(found)) is not None:
                         return asked
                 return found

@@ -90,7 +90,6 @@ class TaskMethods:
                 found["result"] = _on_wire(await _result(access, id, task))
             elif found["status"] == "input_required":
                 found["inputRequests"] = {_key_of(question): _request_for(question) for question in task.questions}
-                await access.note_shown(id, task.questions[0].name)  # the client may use the answer tool instead
             return found
 
     async def _update(self, ctx: Any, params: UpdateParams) -> dict[str, Any]:

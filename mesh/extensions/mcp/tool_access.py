@@ -11,7 +11,6 @@ import msgspec
 from gossamer.crdt.typed.schema_reader import Schema
 from gossamer.mesh.extensions.agents.extension import AgentsExtension
 from gossamer.mesh.extensions.gateway.base.mesh_access import MeshAccess, NodeAccess, Offer
-from gossamer.mesh.extensions.gateway.base.shown_questions import note_question, was_shown
 from gossamer.mesh.extensions.gateway.base.task_owners import origin_in
 from gossamer.mesh.extensions.gateway.base.values import is_raw, with_parts
 from gossamer.mesh.extensions.tasks.control import unanswered_questions
@@ -79,12 +78,6 @@ class ToolAccess(MeshAccess, Protocol):
     async def info(self, id: str) -> TaskInfo:
         """Return a task as it is now. Raises an error if this client may not see it."""
 
-    async def note_shown(self, id: str, question: str) -> None:
-        """Record that the client receives this question of a task."""
-
-    async def was_shown(self, id: str, question: str) -> bool:
-        """Whether the client may have received this question, or cannot mean another one."""
-
 
 class NodeToolAccess(NodeAccess):
     """Implements ``ToolAccess`` with a node in this process."""
@@ -119,13 +112,6 @@ class NodeToolAccess(NodeAccess):
             asking=[asked.name for asked in status.open_questions],
             form_key=origin.form_key if origin else "",
         )
-
-    async def note_shown(self, id: str, question: str) -> None:
-        await note_question(await self.task(id), question)
-
-    async def was_shown(self, id: str, question: str) -> bool:
-        task = await self.task(id)
-        return was_shown(task, question)
 
 
 async def result_schema(access: ToolAccess, task: TaskInfo) -> Schema:

@@ -1,7 +1,7 @@
 """Keeps a late answer from answering the next question of a task.
 
-An answer need not say which question it is for. So gateways note with the task which questions they have shown to its
-caller, and such an answer counts only for one of these. The first question needs no note, since none came before it.
+An A2A answer does not say which question it is for. So gateways note with the task which questions they have shown to
+its caller, and an answer counts only for one of these. The first question needs no note, since none came before it.
 """
 
 from __future__ import annotations

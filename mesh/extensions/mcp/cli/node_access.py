@@ -17,9 +17,6 @@ from gossamer.mesh.extensions.agents.results import Marked
 from gossamer.mesh.extensions.gateway.base.mesh_access import CALL_S, Described, Event, Offer, all_offers
 from gossamer.mesh.extensions.mcp.tool_access import Question, TaskInfo
 from gossamer.mesh.extensions.tasks.journal.errors import UnknownTask
-from gossamer.transport.bounded_dict import BoundedDict
-
-SHOWN_MAX = 1000  # tasks whose last shown question is remembered; the oldest is forgotten
 
 
 class ControlAccess:
@@ -31,8 +28,6 @@ class ControlAccess:
         self._stream = client.stream
         self._namespace = namespace
         self._agent = agent
-        # The question that was shown, by task. This process has one client, so it needs no notes in the mesh.
-        self._shown: BoundedDict[str, str] = BoundedDict(SHOWN_MAX)
 
     def for_agent(self, agent: str) -> Self:
         narrowed = copy(self)
@@ -84,12 +79,6 @@ class ControlAccess:
             unanswered=[*map(Question.read, task["unanswered"])],
             asking=[question["name"] for question in task["questions"]],
         )
-
-    async def note_shown(self, id: str, question: str) -> None:
-        self._shown[id] = question
-
-    async def was_shown(self, id: str, question: str) -> bool:
-        return self._shown.get(id, question) == question
 
     async def questions(self, id: str) -> list[str]:
         return [each.name for each in (await self.info(id)).questions]

@@ -143,8 +143,8 @@ async def test_mcp_asks_one_question_after_the_other(nodes: Nodes, transport: st
         assert (await client.call_tool("answer_task", {**second, "answer": 3})).content[0].text == '["M", 3]'
 
         result = await client.call_tool("confirm")
-        for answer in (True, False):  # with only the arguments that the tool requires
-            result = await client.call_tool("answer_task", {"task": next_call(result)["task"], "answer": answer})
+        for answer in (True, False):
+            result = await client.call_tool("answer_task", {**next_call(result), "answer": answer})
         assert result.content[0].text == "[true, false]"
         assert (await client.call_tool("repeat", {"size": LARGE})).content[0].text == "x" * LARGE
         assert json.loads((await client.call_tool("grid")).content[0].text) == GRID

@@ -101,11 +101,10 @@ async def check_late_answers(client: Client, user: User, node: Node) -> None:
         late, task = {**{each: first[each] for each in keys}, "answer": 100}, node.task(first["task"])
         await task.answer(1)
         await eventually(lambda: task.question == "Number 1?")  # noqa: B023 - awaited here
-        for _ in keys:  # ``after`` shows that it is late even when the client has seen the next question
+        for _ in range(2):  # also when the next question was sent to the client
             refused = await client.call_tool("answer_task", late)
             assert refused.is_error and "no longer open" in text(refused) and "Number 1?" in text(refused)
-        fresh = {each: next_call(refused)[each] for each in keys}
-        assert text(await client.call_tool("answer_task", {**fresh, "answer": 2})) == "3"
+        assert text(await client.call_tool("answer_task", {**next_call(refused), "answer": 2})) == "3"
 
 
 @asynccontextmanager
@@ -143,8 +142,33 @@ async def test_questions_over_http(node: Node) -> None:
             missing = await client.call_tool("answer_task", {"task": next_call(result)["task"]})
             assert missing.is_error and "`answer` is missing" in text(missing)
             for answer in ({"size": "S", "note": None}, False):
-                result = await client.call_tool("answer_task", {"task": next_call(result)["task"], "answer": answer})
+                result = await client.call_tool("answer_task", {**next_call(result), "answer": answer})
             assert text(result) == "S False from shop"
+
+
+@pytest.mark.parametrize("keys", [["task"], ["task", "after"], ["task", "question"]])
+@pytest.mark.parametrize("name", ["rounds", "parent"])
+async def test_a_repeated_answer_does_not_answer_the_next_question(node: Node, name: str, keys: list[str]) -> None:
+    agent = Agent("approvals")
+
+    @agent.task("rounds")
+    async def rounds(ctx: TaskContext) -> list[bool]:
+        pays = await ctx.ask("Pay 5?", returns=bool)
+        return [pays, await ctx.ask("Delete all?", returns=bool)]
+
+    @agent.task("parent")
+    async def parent(ctx: TaskContext) -> list[bool]:
+        return list(await (await ctx.submit(rounds, name="child")))
+
+    node.add(agent)
+    async with MCPGateway(node) as gateway, Client(gateway.url) as client:
+        first = next_call(await client.call_tool(name))
+        yes = {key: first[key] for key in keys} | {"answer": True}
+        second = await client.call_tool("answer_task", yes)
+        assert not second.is_error and "Delete all?" in text(second)
+        for _ in range(2):
+            assert (await client.call_tool("answer_task", yes)).is_error
+        assert text(await client.call_tool("answer_task", {**next_call(second), "answer": False})) == "[true, false]"
 
 
 async def test_a_task_is_unknown_to_other_callers(node: Node) -> None:
