@@ -9,6 +9,7 @@ from ssl import SSLContext
 from typing import Any
 
 import msgspec
+from a2a.utils.errors import A2AError
 
 from gossamer.mesh.core.node import CoreNode
 from gossamer.mesh.extensions.a2a.backend import A2ABackend, Keys, Position, Unsent
@@ -22,7 +23,7 @@ from gossamer.mesh.extensions.gateway.backends.tool_list import Tool
 from gossamer.mesh.extensions.gateway.base.external_functions import TIMEOUT_S
 from gossamer.mesh.extensions.gateway.base.values import NONE, NOTHING, PART_FIELDS, as_parts
 from gossamer.mesh.extensions.gateway.http.outbound import Token, without_secrets
-from gossamer.mesh.extensions.gateway.http.retry_after import pause_behind
+from gossamer.mesh.extensions.gateway.http.retry_after import pause_behind, pause_in
 from gossamer.mesh.messaging.content.part import Part
 from gossamer.transport.bounded_dict import BoundedDict
 
@@ -130,6 +131,8 @@ class A2AConnection(Connection):
         try:
             yield
         except Exception as failed:
+            if isinstance(failed, A2AError) and (pause_s := pause_in(failed.data)) is not None:
+                raise RateLimited(str(failed), pause_s) from failed
             if not (cause := self._backend.explain(failed)):
                 raise
             if (pause_s := pause_behind(failed)) is not None:

@@ -20,7 +20,6 @@ from a2a.utils.errors import (
 
 from gossamer.mesh.base.errors import AccessDenied, BodyInvalid, MeshError, ValueRefused
 from gossamer.mesh.base.loggers import escaping_logger
-from gossamer.mesh.base.retry_hints import rate_limit_s
 from gossamer.mesh.core.node import CoreNode
 from gossamer.mesh.extensions.a2a.parts import doubtful_in, from_value, parts_of
 from gossamer.mesh.extensions.a2a.raw import ENVELOPE, MESSAGE, envelope_of, packed, unpacked
@@ -30,6 +29,7 @@ from gossamer.mesh.extensions.a2a.task_view import CONTROL, View
 from gossamer.mesh.extensions.gateway.base.mesh_access import ListIncomplete, NodeAccess, Offer
 from gossamer.mesh.extensions.gateway.base.shown_questions import was_shown
 from gossamer.mesh.extensions.gateway.base.values import to_answer
+from gossamer.mesh.extensions.gateway.http.retry_after import limit_data
 from gossamer.mesh.extensions.http.numbers import Rounded, with_integers
 from gossamer.mesh.extensions.records.errors import NoQuorum
 from gossamer.mesh.extensions.tasks.api.firm_handle import FirmHandle
@@ -247,9 +247,7 @@ def a2a_errors(refused: type[A2AError] = InternalError) -> Iterator[None]:
     except UnknownTask as failed:
         raise TaskNotFoundError(f"there is no task {failed.task!r:.80}") from None
     except MeshError as failed:
-        pause_s = rate_limit_s(failed)
-        limit = None if pause_s is None else {"cause": "RATE_LIMITED", "retryAfterSeconds": f"{round(pause_s, 3):.15g}"}
-        raise InternalError(str(failed), data=limit) from failed
+        raise InternalError(str(failed), data=limit_data(failed)) from failed
 
 
 def snapshot(view: View, task: TaskHandle) -> Any:

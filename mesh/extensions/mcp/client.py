@@ -33,9 +33,11 @@ from gossamer.mesh.extensions.gateway.backends.imported import (
 from gossamer.mesh.extensions.gateway.backends.tool_list import Tool
 from gossamer.mesh.extensions.gateway.base.schemas import of_field
 from gossamer.mesh.extensions.gateway.http.outbound import Token, explain_network, without_secrets
+from gossamer.mesh.extensions.gateway.http.retry_after import pause_in
 from gossamer.mesh.extensions.gateway.http.server import beside
 from gossamer.mesh.extensions.mcp.arguments import for_tool
 from gossamer.mesh.extensions.mcp.content import (
+    ERROR_DATA,
     HINTS,
     WRAPPED,
     as_text,
@@ -186,6 +188,8 @@ class Session(Connection):
                 raise RuntimeError(str(failure)) from failed  # the error only has that word
             raise failure from failed
         if result.is_error:
+            if (pause_s := pause_in((result.meta or {}).get(ERROR_DATA))) is not None:
+                raise RateLimited(from_error(result), pause_s)
             raise RuntimeError(from_error(result))
         check_result(result, tool.source.output_schema)
         value = from_result(result, tool.source.output_schema)

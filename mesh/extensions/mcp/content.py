@@ -23,6 +23,7 @@ from gossamer.mesh.extensions.http.numbers import with_integers
 from gossamer.mesh.messaging.content.part import Part
 
 # A tool takes and returns an object, so any other value is wrapped in such a field.
+ERROR_DATA = "gossamer.error"  # in the ``_meta`` of an error result
 WRAPPED = "result"
 ARGUMENT = "value"
 URI = "mcp.uri"  # in the metadata of a part: the address of an embedded resource
@@ -176,9 +177,10 @@ def _label(part: Part) -> str:
     return as_text(part.data) if part.text is None else part.text
 
 
-def failure(text: str) -> types.CallToolResult:
-    """A result that is marked as an error, which the model can read."""
-    return types.CallToolResult(content=[types.TextContent(text=text)], is_error=True)
+def failure(text: str, data: dict[str, str] | None = None) -> types.CallToolResult:
+    """A result that is marked as an error, which the model can read. ``data`` is for programs."""
+    meta = None if data is None else {ERROR_DATA: data}
+    return types.CallToolResult(content=[types.TextContent(text=text)], is_error=True, _meta=meta)
 
 
 def reason(failed: Exception) -> str:

@@ -24,6 +24,7 @@ from gossamer.mesh.extensions.gateway.base.stopping import Stopped, Stopping
 from gossamer.mesh.extensions.gateway.base.values import check_size, with_parts
 from gossamer.mesh.extensions.gateway.http.endpoint import Endpoint
 from gossamer.mesh.extensions.gateway.http.request_spans import tool_span
+from gossamer.mesh.extensions.gateway.http.retry_after import limit_data
 from gossamer.mesh.extensions.gateway.http.server import beside
 from gossamer.mesh.extensions.http.request_checks import CALLER, App
 from gossamer.mesh.extensions.mcp.cancels import CallTable, OpenCall
@@ -99,7 +100,7 @@ class ToolServer:
         except MCPError:
             raise
         except Exception as failed:  # noqa: BLE001 - whatever the node or an agent raises is for the model to read
-            return failure(reason(failed))
+            return failure(reason(failed), limit_data(failed))
 
     def _cancellable(self, ctx: Any) -> AbstractContextManager[OpenCall]:
         if self._http_calls is None:

@@ -1,4 +1,4 @@
-"""Imported servers that answer with 429."""
+"""Imported servers that report a rate limit."""
 
 from __future__ import annotations
 
@@ -15,7 +15,9 @@ import httpx
 from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
-from gossamer import HandlerFailed, ProvidersBusy
+from gossamer import Agent, HandlerFailed, ProvidersBusy, RetryAfter
+from gossamer.a2a import A2AGateway
+from gossamer.mcp import MCPGateway
 from gossamer.mesh.base.retry_hints import rate_limit_s
 from gossamer.mesh.extensions.a2a import exchange
 from gossamer.mesh.extensions.a2a.client import value_of
@@ -89,6 +91,32 @@ async def test_a_limited_skill_pauses_and_stays_connected(binding: str, streams:
         with pytest.raises(HandlerFailed, match="HTTP 429") as raised:
             await near.call("paint", "a cat", timeout=NEVER_S)
         assert (rate_limit_s(raised.value), agent.problem) == (3000, "")
+
+
+@pytest.mark.parametrize("protocol", ["a2a", "mcp"])
+async def test_the_limit_of_a_function_passes_through_a_gateway_and_an_import(protocol: str) -> None:
+    agent = Agent("model")
+
+    @agent.capability("limited")
+    async def limited(text: str) -> str:
+        raise RetryAfter(3000, shared=True)
+
+    @agent.capability("stream")
+    async def stream(text: str) -> AsyncIterator[str]:
+        yield await limited(text)
+
+    @agent.capability("broken")
+    async def broken(text: str) -> str:
+        raise RetryAfter(3000)
+
+    async with node("far") as far, (A2AGateway if protocol == "a2a" else MCPGateway)(far) as gateway:
+        far.add(agent)
+        load = far.import_a2a if protocol == "a2a" else far.import_mcp
+        copy = await load(gateway.url, name="copy", namespace="imported")
+        for name, pause_s in (("limited", 3000), ("stream", 3000), ("broken", None)):
+            with pytest.raises(HandlerFailed) as raised:
+                await far.call(name, {"text": "tea"}, namespace="imported", timeout=NEVER_S)
+            assert (rate_limit_s(raised.value), copy.problem) == (pause_s, ""), name
 
 
 def test_polls_wait_as_asked_for_longer_than_an_outage(world: World) -> None:
