@@ -250,7 +250,9 @@ def _has_arguments(data: Mapping[Any, Any], own: list[str], schema: Schema) -> b
         is_typed = len(own) == 1 and not any(map(is_untyped, options_of(properties[own[0]], schema)))
         if is_typed and takes(properties[own[0]], "object", schema) and not isinstance(data[own[0]], dict):
             return False  # as in {"user": "ada", "age": 36} for ``user: dict``
-    lowered = [name.lower() for name in names] if len(own) > 1 else []
+    # A required parameter that is the only one needs no name. So {"items": …} is the value of ``item: dict``.
+    needs_no_name = len(own) == 1 and own[0] in schema.get("required", ())
+    lowered = [] if needs_no_name else [name.lower() for name in names]
     if named or any(get_close_matches(str(key).lower(), lowered, 1, SIMILAR) for key in islice(data, KEYS_MAX)):
         raise _refusal(_unknown_key(data, schema), schema)
     return False
