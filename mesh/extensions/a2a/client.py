@@ -18,7 +18,14 @@ from gossamer.mesh.extensions.agents.agent import Agent
 from gossamer.mesh.extensions.agents.call import Call
 from gossamer.mesh.extensions.gateway.backends.base import CONTEXTS_MAX, NoEndpoint, Reply, Turn, describe
 from gossamer.mesh.extensions.gateway.backends.conversation_state import ConversationState
-from gossamer.mesh.extensions.gateway.backends.imported import Connection, Failure, Imported, NotSent, RateLimited
+from gossamer.mesh.extensions.gateway.backends.imported import (
+    Connection,
+    Failure,
+    Imported,
+    NotSent,
+    RateLimited,
+    ToolLimited,
+)
 from gossamer.mesh.extensions.gateway.backends.tool_list import Tool
 from gossamer.mesh.extensions.gateway.base.external_functions import TIMEOUT_S
 from gossamer.mesh.extensions.gateway.base.values import NONE, NOTHING, PART_FIELDS, as_parts
@@ -132,7 +139,7 @@ class A2AConnection(Connection):
             yield
         except Exception as failed:
             if isinstance(failed, A2AError) and (pause_s := pause_in(failed.data)) is not None:
-                raise RateLimited(str(failed), pause_s) from failed
+                raise ToolLimited(str(failed), pause_s) from failed
             if not (cause := self._backend.explain(failed)):
                 raise
             if (pause_s := pause_behind(failed)) is not None:

@@ -28,6 +28,7 @@ from gossamer.mesh.extensions.gateway.backends.imported import (
     NotSent,
     RateLimited,
     SessionLost,
+    ToolLimited,
     cause_of,
 )
 from gossamer.mesh.extensions.gateway.backends.tool_list import Tool
@@ -189,7 +190,7 @@ class Session(Connection):
             raise failure from failed
         if result.is_error:
             if (pause_s := pause_in((result.meta or {}).get(ERROR_DATA))) is not None:
-                raise RateLimited(from_error(result), pause_s)
+                raise ToolLimited(from_error(result), pause_s)
             raise RuntimeError(from_error(result))
         check_result(result, tool.source.output_schema)
         value = from_result(result, tool.source.output_schema)

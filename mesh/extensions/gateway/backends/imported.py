@@ -53,6 +53,10 @@ class RateLimited(Failure):
         self.pause_s = pause_s
 
 
+class ToolLimited(RateLimited):
+    """A gateway has reported the rate limit of one function. Other requests, such as reconnects, need not wait."""
+
+
 class SessionLost(Failure):
     """The server has refused a request because it no longer knows the session. The request did not run."""
 
@@ -297,7 +301,8 @@ class Imported:
         try:
             return await connection.call(tool, arguments, call)
         except RateLimited as limited:
-            self._note_limit(limited.pause_s)
+            if not isinstance(limited, ToolLimited):
+                self._note_limit(limited.pause_s)
             raise _retry_after(cause_of(limited), limited.pause_s) from limited
         except Failure as failed:
             if isinstance(failed, SessionLost):

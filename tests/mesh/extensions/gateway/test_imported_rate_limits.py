@@ -113,7 +113,10 @@ async def test_the_limit_of_a_function_passes_through_a_gateway_and_an_import(pr
         far.add(agent)
         load = far.import_a2a if protocol == "a2a" else far.import_mcp
         copy = await load(gateway.url, name="copy", namespace="imported")
-        for name, pause_s in (("limited", 3000), ("stream", 3000), ("broken", None)):
+        pauses = {"limited": 3000, "broken": None}
+        if protocol == "mcp":  # over A2A, a stream ends as a failed task, which has only a text
+            pauses["stream"] = 3000
+        for name, pause_s in pauses.items():
             with pytest.raises(HandlerFailed) as raised:
                 await far.call(name, {"text": "tea"}, namespace="imported", timeout=NEVER_S)
             assert (rate_limit_s(raised.value), copy.problem) == (pause_s, ""), name
