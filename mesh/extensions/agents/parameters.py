@@ -60,9 +60,12 @@ class Parameters:
             wanted = hints.get(name, Any)
             is_required = each.default is each.empty
             if is_pydantic_field(each.default):
-                wanted, is_required = Annotated[wanted, each.default], each.default.is_required()
-                if not is_required:
-                    self._defaults[name] = _constant_default(function, name, each.default)
+                wanted = Annotated[wanted, each.default]
+                is_required = True
+            field = _field_with_default(function, name, wanted)
+            if is_required and field is not None:
+                self._defaults[name] = _constant_default(function, name, field)
+                is_required = False
             if isinstance(wanted, type) and issubclass(wanted, given):
                 self._call = name
             elif is_required:
@@ -230,6 +233,20 @@ def _hints(function: Callable[..., Any]) -> dict[str, Any]:
         raise TypeError(
             f"cannot resolve an annotation of {function!r}: {wrong}; define or import the type at module level"
         ) from None
+
+
+def _field_with_default(function: Callable[..., Any], name: str, wanted: Any) -> Any:
+    """The last ``pydantic.Field()`` in an annotation that has a default, or None. Raises ``TypeError`` for an alias."""
+    found = None
+    for field in filter(is_pydantic_field, get_args(wanted)[1:] if get_origin(wanted) is Annotated else ()):
+        if (alias := field.validation_alias or field.alias) not in (None, name):
+            raise TypeError(
+                f"the parameter {name!r} of {function!r} has the alias {alias!r}, but callers send arguments by name: "
+                "remove the alias, or make it a field of a model"
+            )
+        if not field.is_required():
+            found = field
+    return found
 
 
 def _constant_default(function: Callable[..., Any], name: str, field: Any) -> Any:

@@ -72,6 +72,25 @@ def test_a_validator_within_a_model_runs_once() -> None:
     assert (found["model"].many, found["other"]) == ((2,), 2)
 
 
+def test_a_default_in_an_annotation_counts_unless_the_signature_has_one() -> None:
+    def search(rows: Annotated[int, Field(default=7)], page: Annotated[int, Field(default=1)] = 2) -> Any:
+        return rows, page
+
+    parameters = Parameters(search)
+    assert search(**parameters.read({}, None)) == (7, 2)
+    assert search(**parameters.read({"rows": 3}, None)) == (3, 2)
+    assert parameters.schema["properties"]["rows"]["default"] == 7 and not parameters.schema.get("required")
+
+
+def test_an_alias_of_a_parameter_is_refused() -> None:
+    def annotated(rows: Annotated[int, Field(default=7, alias="maxRows")]) -> None: ...
+    def assigned(rows: int = Field(validation_alias="maxRows")) -> None: ...
+
+    for function in (annotated, assigned):
+        with pytest.raises(TypeError, match="has the alias 'maxRows'"):
+            Parameters(function)
+
+
 def test_a_default_that_differs_in_each_run_is_refused() -> None:
     def order(id: UUID = Field(default_factory=uuid4)) -> None: ...  # noqa: B008
 
