@@ -9,6 +9,7 @@ from contextlib import AsyncExitStack, aclosing
 from pathlib import Path
 from subprocess import DEVNULL, PIPE
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -243,11 +244,13 @@ async def test_the_end_of_answer_task_ends_only_its_wait(site: Site, waits: list
     assert await last_state(site.nodes[0], asked["task"]) == "completed"
 
 
-async def test_a_cancel_of_a_call_with_a_key_ends_only_its_wait(site: Site, waits: list[str]) -> None:
+async def test_a_cancel_of_a_call_with_a_key_ends_only_its_wait(site: Site, waits: list[str], monkeypatch) -> None:
     def call(id: int) -> asyncio.Task[Any]:
         params = {"name": "task", "_meta": {"gossamer.key": "order-1"}}
         return asyncio.create_task(site.post(session, 0, id=id, method="tools/call", params=params))
 
+    # A cancel is stored in the background, so the task's result could overtake a wrong one.
+    monkeypatch.setattr(NodeToolAccess, "cancel", cancel_task := AsyncMock())
     session = await site.session()
     calls = []
     for id in range(3):
@@ -258,6 +261,7 @@ async def test_a_cancel_of_a_call_with_a_key_ends_only_its_wait(site: Site, wait
         assert CANCELLED in (await calls[id]).text
     site.may_finish.set()
     assert "finished" in (await calls[2]).text
+    cancel_task.assert_not_called()
 
 
 @pytest.mark.parametrize(("first", "cancels"), [("plain", True), ("keyed", False), ("answer_task", False)])
