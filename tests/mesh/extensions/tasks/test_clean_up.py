@@ -54,6 +54,7 @@ class Bookings:
 @example("gather", 2, "cancel", "none", 0)
 @example("gather", 2, "timeout", "cut", 0)
 @example("group", 1, "cancel", "stop all", 0)
+@example("gather", 1, "cancel", "cut", 10)
 def test_each_branch_cleans_up_once(how: str, branches: int, end: str, fault: str, seed: int) -> None:
     effects = []
 
@@ -92,6 +93,9 @@ def test_each_branch_cleans_up_once(how: str, branches: int, end: str, fault: st
             world.run_until(lambda: not any(each.alive for each in bookings.nodes), within=100.0)
             for each in bookings.nodes:
                 each.restart()
+        # Callers see the end of a canceled task before a long clean-up is over.
+        task = bookings.task
+        world.run_until(lambda: task.status.is_over and not task.is_cleaning_up, within=300.0)
         assert "clean-up" not in bookings.error()
     assert sorted(effects) == [*range(branches)]
 
