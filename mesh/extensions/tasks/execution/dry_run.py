@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from contextvars import copy_context
+from copy import deepcopy
 from functools import wraps
 from typing import Any, Literal, NamedTuple, NoReturn, Self, TypeAlias, cast
 
@@ -30,7 +31,6 @@ from gossamer.mesh.extensions.tasks.execution.outcomes import deliver
 from gossamer.mesh.extensions.tasks.execution.ownership import Ownership
 from gossamer.mesh.extensions.tasks.execution.replay import Operation
 from gossamer.mesh.extensions.tasks.execution.replay_check import title_of
-from gossamer.mesh.extensions.tasks.execution.run import SECOND_REPLAY_S
 from gossamer.mesh.extensions.tasks.journal import failures, values
 from gossamer.mesh.extensions.tasks.journal.entries import CallDiffered, Cleared
 from gossamer.mesh.extensions.tasks.journal.errors import Fatal, UnknownTask
@@ -45,6 +45,7 @@ from gossamer.transport.tasks import start_later
 POLL_S = 0.02
 IDLE_POLLS = 3  # a replay is over when all its branches were idle for this many polls in a row
 REPLAY_S = 30.0  # the limit of one replay
+SECOND_REPLAY_S = 1.0  # between two replays that are compared, so that a time in whole seconds differs
 ADDED_MAX = 32  # steps that a replay passes; a loop may have new ones without end
 Load: TypeAlias = Callable[[Raw], Awaitable[bytes]]
 
@@ -98,6 +99,23 @@ async def dry_run(functions: Sequence[TaskFunction], status: Status, load: Load,
         await asyncio.sleep(SECOND_REPLAY_S)
         attempt = await _replay(function, arguments, own, node_class)
     return attempt.verdict()
+
+
+async def may_pass_added_steps(function: TaskFunction, arguments: bytes, own: Ownership, node_class: type) -> bool:
+    """Return whether the steps that a deploy has added still lead a canceled task to its wait: see ``position``.
+
+    If the wait was removed, they are the work that the cancel has to prevent. Where only their results could tell, a
+    person decides by retrying the clean-up.
+    """
+    status = own.journal.status
+    records = status.call_records
+    if status.request.do != "cancel" or not records.last_waits or records.waiting_code == records.code:
+        return False
+    copy = deepcopy(status)
+    copy.request = NO_REQUEST
+    copy.end = None
+    attempt = await _replay(function, arguments, DryOwnership(DryJournal(copy, own.load)), node_class)
+    return not attempt.calls.position.leads_past("") or (attempt.end.error is not None and status.retry.count > 0)
 
 
 async def _replay(function: TaskFunction, arguments: bytes, own: DryOwnership, node_class: type) -> _DryAttempt:
@@ -168,7 +186,8 @@ class _DryAttempt(RunningAttempt):
         check = self.calls.replay_check
         steps = [operation for operation in self._new_work if operation.passable_as == "step"]
         is_decided = check.differences or any(map(check.is_new, self._new_work))
-        if not steps or not check.missing() or is_decided or len(self._passed) >= ADDED_MAX:
+        is_behind = check.missing() or self.calls.position.leads_past("")
+        if not steps or not is_behind or is_decided or len(self._passed) >= ADDED_MAX:
             return False
         del self._new_work[steps[0]]
         self._passed.append(steps[0])

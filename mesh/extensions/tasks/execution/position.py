@@ -42,7 +42,9 @@ class ReplayPosition:
             if outcome.position > status.checkpoint.position and not status.is_withheld(name)
         }
         self._ahead = deque(sorted(self._positions.values()))
-        self._has_effects = bool(status.onces.begun or status.child_records)
+        # After the last outcome, the deploy may have removed the wait. Only undoing an effect is worth that risk,
+        # unless ``dry_run.may_pass_added_steps`` has ruled it out.
+        self.passes_last_outcome = bool(status.onces.begun or status.child_records)
 
     @property
     def is_behind(self) -> bool:
@@ -78,8 +80,7 @@ class ReplayPosition:
         if kind is None or not self.leads_past(operation):
             return False
         if kind != "sleep":
-            # After the last outcome, the deploy may have removed the wait. Only undoing an effect is worth that risk.
-            return bool(self._ahead) or self._has_effects
+            return bool(self._ahead) or self.passes_last_outcome
         if not self._ahead:
             # This may be the wait itself with another duration, and the work behind it must not run.
             return False

@@ -34,6 +34,7 @@ from gossamer.mesh.extensions.tasks.execution.attempt import SLOW_WRITE_S, UNWIN
 from gossamer.mesh.extensions.tasks.execution.children import BACKOFF_STREAM, Children, EngineAccess
 from gossamer.mesh.extensions.tasks.execution.cleanup import CLEANUP_S
 from gossamer.mesh.extensions.tasks.execution.context import TaskContext, new_leases
+from gossamer.mesh.extensions.tasks.execution.dry_run import SECOND_REPLAY_S, may_pass_added_steps
 from gossamer.mesh.extensions.tasks.execution.ownership import ONCE_S, Ownership
 from gossamer.mesh.extensions.tasks.execution.parking import Parking
 from gossamer.mesh.extensions.tasks.execution.replay import RETRY_MAX_S, STEP_CHARS_MAX, bounded_names
@@ -76,7 +77,6 @@ REOPEN_S = 1.0  # between tries to read a journal whose keepers are unreachable
 QUARANTINE_REOPEN_S = 10.0  # a task that waits for its turn notices a cancel after this time
 REASON_CHARS_MAX = 3000  # length of the reason for a release, which may quote the application's data
 REJECTED_WITHIN_MS = 30_000  # a task that has waited longer may have been valid for the code of its time
-SECOND_REPLAY_S = 1.0  # between two replays that are compared, so that a time in whole seconds differs
 
 # Reasons for a release, as users see them.
 MAJORITY_LOST = "its node lost the majority"
@@ -460,6 +460,7 @@ class TaskRun:
             return canceled(self.status.request.by, self._context.now_ms(), SKIPPED)
         # A canceled task is replayed only for its ``finally`` blocks. Its end must not wait for other tasks.
         own.request_slot(force=True)
+        may_pass = await may_pass_added_steps(function, arguments, own, type(self._node))
         attempt = RunningAttempt(
             own,
             function.timeout,
@@ -470,6 +471,8 @@ class TaskRun:
             listener=self,
             first=first,
         )
+        if may_pass:
+            attempt.calls.position.passes_last_outcome = True
         self.attempt = attempt
         context = TaskContext(attempt, self.children, restored)
         began = self._context.clock()

@@ -7,6 +7,7 @@ import pytest
 
 from gossamer import Agent, Fatal, TaskContext, TaskFailed, TaskOver, UsageError
 from gossamer.sim import World
+from tests.mesh.extensions.tasks.support import start, submit
 from tests.mesh.extensions.tasks.test_undo import Trips
 
 
@@ -198,3 +199,50 @@ def test_a_finally_step_runs_again_after_continued_work_and_only_then(trips, how
         trips.worker.restart()
         trips.worker.node.add(Agent("trips")).task("trip")(trip)
     assert trips.settle(task) == ("completed", ["open", "close", "use", "close"])
+
+
+@pytest.mark.parametrize("wait", ["ask", "sleep", "receive"])
+@pytest.mark.parametrize("deploy", ["adds a step", "branches on it", "removes the wait"])
+def test_a_cancel_after_a_deploy_runs_added_steps_only_on_the_way_to_its_wait(wait, deploy):
+    ledger = []
+    deployed = []
+
+    async def do(name: str) -> str:
+        ledger.append(name)
+        return name
+
+    def define(agent):
+        # The fingerprint of the code includes this flag, but no strings.
+        is_deployed = bool(deployed)
+
+        @agent.task("order")
+        async def order(ctx: TaskContext):
+            await ctx.step("open", do, "open")
+            if is_deployed and deploy == "removes the wait":
+                await ctx.step("publish", do, "publish")
+                return
+            if is_deployed:
+                audit = await ctx.step("audit", do, "audit")
+                if deploy == "branches on it" and not audit:
+                    return
+            try:
+                await (ctx.sleep(999, "wait") if wait == "sleep" else getattr(ctx, wait)("go"))
+            finally:
+                await ctx.step("close", do, "close")
+
+    with World(seed=1, skip_idle=True) as world:
+        (host,) = start(world, 1, define)
+        id = submit(world, host).id
+        world.run_for(100)
+        host.stop()
+        deployed.append(deploy)
+        host.restart()
+        world.run_for(100)
+        task = host.node.task(id)
+        world.run_in(host, task.cancel())
+        world.run_for(100)
+        if deploy != "adds a step":
+            assert ledger == ["open"]
+            world.run_in(host, task.retry())
+            world.run_for(100)
+    assert ledger == (["open"] if deploy == "removes the wait" else ["open", "audit", "close"])
