@@ -1,4 +1,4 @@
-"""Tracks the ``with`` blocks of locks that the running code is inside.
+"""Tracks the ``with`` blocks of locks and quotas that the running code is inside.
 
 An asyncio task inherits the open blocks of the code that starts it, and a blocking call those of its thread.
 
@@ -14,7 +14,7 @@ _BLOCKS: ContextVar[tuple[Block, ...]] = ContextVar("gossamer.blocks", default=(
 
 
 class Block:
-    """The code between the request for a lock and its release."""
+    """The code between the request for a lock or a quota and its release."""
 
     is_open = True
 

@@ -3,12 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
+from contextlib import AbstractAsyncContextManager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from math import inf
 from typing import Any, Protocol, TypeVar
 
+from gossamer.mesh.base.blocks import Block
+
 T = TypeVar("T")
+
+
+class QuotaHold(Protocol):
+    """What a task needs of ``quotas.hold.Hold``."""
+
+    key: str
+    use: Callable[[], AbstractAsyncContextManager[None]]
+    spawn: Callable[[Coroutine[Any, Any, None], str], object]
 
 
 class SlotHolder(Protocol):
@@ -17,6 +28,9 @@ class SlotHolder(Protocol):
 
     async def acquire_lock(self, lock: Any) -> Any:
         """Acquire a lock whose lease belongs to the task."""
+
+    def hold_quota(self, hold: QuotaHold, block: Block) -> AbstractAsyncContextManager[None]:
+        """Return the context manager for a block of ``quota.hold``."""
 
 
 HOLDER: ContextVar[Callable[[], SlotHolder | None] | None] = ContextVar("gossamer.slot", default=None)

@@ -14,8 +14,9 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-from contextlib import aclosing, asynccontextmanager, contextmanager, nullcontext, suppress
+from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, contextmanager, nullcontext, suppress
 from datetime import timedelta
+from functools import partial
 from math import inf
 
 from gossamer.crdt.core.errors import InvalidValue
@@ -30,6 +31,7 @@ from gossamer.mesh.core.node import CoreNode
 from gossamer.mesh.extensions.agents.errors import QuotaExceeded
 from gossamer.mesh.extensions.agents.waiting import without_slot
 from gossamer.mesh.extensions.quotas.events import QuotaOverdrawn, QuotaRevoked
+from gossamer.mesh.extensions.quotas.hold import Hold
 from gossamer.mesh.extensions.quotas.lease import EXCHANGE_S, EscrowRelease, ShareLease
 from gossamer.mesh.extensions.quotas.ledger import UNITS_MAX, Ledger, covers
 from gossamer.mesh.extensions.quotas.names import INHERIT, LEDGERS, RELEASE, SHARE, SPACE, keys_in, node_of, period_of
@@ -171,10 +173,9 @@ class Quota:
             text = "quota %r: %d units were given back, but only %d were taken. Use grant() to raise the limit"
             log.warning(text, self.key, units, returned)
 
-    @asynccontextmanager
-    async def hold(
+    def hold(
         self, units: int = 1, *, wait: float | timedelta = 0.0, ttl: float | timedelta | None = None
-    ) -> AsyncIterator[None]:
+    ) -> AbstractAsyncContextManager[None]:
         """Use ``units`` for the duration of a block: ``async with quota.hold():``.
 
         This can limit the number of concurrent calls, for example. If this node fails, the units become free when it
@@ -188,7 +189,14 @@ class Quota:
         end if it runs longer.
 
         A stopping node waits 2 s for running blocks, and then keeps their units, so drain it first.
+
+        In a task, the units stay in use until the steps that began in the block have ended. A replay passes through
+        a finished block that has steps, and takes no units.
         """
+        return Hold(self.key, partial(self._hold, units, wait, ttl), self._context.spawn)
+
+    @asynccontextmanager
+    async def _hold(self, units: int, wait: float | timedelta, ttl: float | timedelta | None) -> AsyncIterator[None]:
         ttl_s = None if ttl is None else positive_seconds("ttl", ttl)
         await self._wait_for(units, wait)
         began = self._now()

@@ -181,6 +181,7 @@ class Claim:
         self._is_granted = False
         self.was_renewed = False  # in time, at least once
         self._release: asyncio.Event | None = None
+        self._put_off: list[Callable[[], object]] | None = None  # during ``outlast``
         service.claims[self] = None
 
     def remaining(self) -> float:
@@ -205,9 +206,39 @@ class Claim:
         finally:
             if not self.is_in_with:
                 self.block.is_open = False
-            done = None if self.is_kept else self.abandon()
-        if done is not None and not self._cause:
-            await wait_for_all({done: None}, TIMEOUT_S)
+            if not self.is_kept:
+                self.after_work(self.abandon)
+        if self._release is not None and not self._cause:
+            await wait_for_all({self._release: None}, TIMEOUT_S)
+
+    def outlast(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Keep renewing it until ``work`` returns, however it is given up meanwhile."""
+
+        async def wait() -> None:
+            await work()
+            self._end_work()
+
+        if not self.ended.is_set():
+            self._put_off = []
+            self._service.spawn(wait(), "work under a lease")
+
+    def after_work(self, give_up: Callable[[], object]) -> None:
+        """Call ``give_up`` at the end of ``outlast``, or else now."""
+        if self._put_off is None:
+            give_up()
+        else:
+            self._put_off.append(give_up)
+
+    def _end_work(self) -> None:
+        put_off = self._put_off or []
+        self._put_off = None
+        for give_up in put_off:
+            give_up()
+
+    def on_takeover(self, successor: Claim) -> None:
+        """Give way to a later attempt of its task on this node, which follows the same work."""
+        if self._put_off is not None and self.key == successor.key:
+            self._let_expire()
 
     async def grant(self, timeout_s: float) -> None:
         """Create the lease, and renew it from now on."""
@@ -287,16 +318,24 @@ class Claim:
             with suppress(MeshError):  # it expires anyway
                 await self._service.backend.revoke(self.id, timeout=TIMEOUT_S)
 
-        if self._release is None:
-            self._let_expire()
-            self._service.spawn(revoke(), "late release of a lease")
+        def give_up() -> None:
+            if self._release is None:
+                self._let_expire()
+                self._service.spawn(revoke(), "late release of a lease")
+
+        self.after_work(give_up)
 
     def leave_to_successor(self) -> None:
         """Give it up without a release, so that another process can take the hold over."""
-        if not self.ended.is_set():
-            self._cause = "its task has moved"
-            self.lost.set()
-        self._let_expire()
+
+        def give_up() -> None:
+            if not self.ended.is_set():
+                self._cause = "its task has moved"
+                self.lost.set()
+            self._let_expire()
+
+        self.delays_stop = False
+        self.after_work(give_up)
 
     def _let_expire(self) -> None:
         if self._release is None:
@@ -308,6 +347,7 @@ class Claim:
 
     def on_stop(self) -> None:
         """React to the stop of the node or client."""
+        self._end_work()
         self.lose("its node or client has stopped")
         self.abandon()
 

@@ -218,6 +218,8 @@ class Lock:
         takeover = Takeover(service.backend, Range.of_prefix(self._prefix), self._put(service, claim), claim.token)
         try:
             await _through_outages(service, claim, partial(claim.grant, TIMEOUT_S))
+            for former in [*service.claims]:
+                former.on_takeover(claim)
             entry = await _through_outages(service, claim, takeover.run)
             if entry is None:
                 return False

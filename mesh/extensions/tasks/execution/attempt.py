@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar, Token, copy_context
 from functools import cached_property
 from math import inf
@@ -27,7 +27,7 @@ from msgspec import Raw
 
 from gossamer.mesh.core import function_threads as threads
 from gossamer.mesh.extensions.agents.fingerprints import Fingerprint
-from gossamer.mesh.extensions.agents.waiting import CURRENT_TRY, HOLDER, ONCE_CALL_S
+from gossamer.mesh.extensions.agents.waiting import CURRENT_TRY, HOLDER, ONCE_CALL_S, QuotaHold
 from gossamer.mesh.extensions.tasks.execution import outcomes
 from gossamer.mesh.extensions.tasks.execution.attempt_parts import (
     AttemptCalls,
@@ -40,6 +40,7 @@ from gossamer.mesh.extensions.tasks.execution.call_order import CallOrder
 from gossamer.mesh.extensions.tasks.execution.cleanup import BEGAN_AFTER, CLEANUP_S, WITH_CLEANUP, Cleanup
 from gossamer.mesh.extensions.tasks.execution.ownership import ONCE_S, Ownership
 from gossamer.mesh.extensions.tasks.execution.pace import SAME_MS
+from gossamer.mesh.extensions.tasks.execution.quota_blocks import QuotaBlocks
 from gossamer.mesh.extensions.tasks.execution.replay import STEP_CHARS_MAX, Activity, Interruption, Operation
 from gossamer.mesh.extensions.tasks.execution.scheduler import Scheduler, Scope, Timer
 from gossamer.mesh.extensions.tasks.execution.time_limits import TimeLimits
@@ -53,6 +54,7 @@ from gossamer.mesh.messaging.content.received import enter_key_scope
 from gossamer.transport.tasks import OBSERVER, resolve_if_pending, start_later
 
 if TYPE_CHECKING:
+    from gossamer.mesh.base.blocks import Block
     from gossamer.mesh.extensions.consensus.recipes.lease import Claim
     from gossamer.mesh.extensions.consensus.recipes.lock import Lock
 
@@ -126,6 +128,7 @@ class RunningAttempt:
         self.branches: dict[Operation, asyncio.Task[Any]] = {}  # the open operations, each with its caller
         self.activity = Activity()
         self.leases: AttemptLeases | None = None  # from the first lock that the function asks for
+        self.quotas: QuotaBlocks | None = None  # from its first ``quota.hold``
         self.state = StateRecorder(own)
         self._update_timer: asyncio.TimerHandle | None = None
 
@@ -277,15 +280,15 @@ class RunningAttempt:
         if (step := STEP.get()) is not None and step.is_once and (this_try := CURRENT_TRY.get()) is not None:
             # This needs no reset, since the function of a ``once`` has its own asyncio task.
             ONCE_CALL_S.set(ONCE_S if this_try.timeout_s == inf else max(ONCE_S, this_try.timeout_s))
-        jobs = threads.ExecutorJobs(lambda: self.status.is_in_saga)
+        jobs = threads.ExecutorJobs(lambda: self.status.is_in_saga or bool(self.leases or self.quotas))
         token = threads.JOBS.set(jobs)
         try:
             work = threads.call(function, arguments, named, on_thread, None if name else on_awaitable)
             return await stopwatch.timed(name, work)
         except (Exception, asyncio.CancelledError):
-            # The undos must not overtake the effects of these jobs, which may outlast the step's own thread.
+            # No undo or next holder of a lock may overtake these jobs, which may outlast the step's own thread.
             for job in jobs.running:
-                self.own.hold_slot(job, job)
+                self.own.hold_slot((name, job), job)
             raise
         finally:
             jobs.is_wanted = None
@@ -519,6 +522,8 @@ class RunningAttempt:
         self.calls.leave_sequencer(operation)
         if self.leases is not None and operation.name:
             self.leases.on_outcome(operation)
+        if self.quotas is not None and operation.name:
+            self.quotas.on_outcome(operation)
         del self.branches[operation]
         self.activity.change(operation, is_open=False)
         if operation.has_run_once or self.is_plain:
@@ -627,6 +632,13 @@ class RunningAttempt:
             return await lock._claim()
         self.leases = self.leases or self._new_leases(self)
         return await self.leases.acquire(lock, STEP.get())
+
+    def hold_quota(self, hold: QuotaHold, block: Block) -> AbstractAsyncContextManager[None]:
+        """Return the context manager for a block of ``quota.hold`` in the function."""
+        if self.is_closed or asyncio._get_running_loop() is not self._loop:
+            return hold.use()
+        self.quotas = self.quotas or QuotaBlocks(self)
+        return self.quotas.run(hold, block, STEP.get())
 
     @contextmanager
     def _unrecorded(self) -> Iterator[Operation]:
@@ -755,6 +767,8 @@ class RunningAttempt:
         self.calls.position.arrive()
         if self.leases is not None:
             self.leases.on_checkpoint()
+        if self.quotas is not None:
+            self.quotas.on_checkpoint()
         for order in self._open_orders():
             order.on_checkpoint()
 

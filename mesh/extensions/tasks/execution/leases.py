@@ -10,6 +10,9 @@ to a recorded block, it gets the same fencing token:
 - If another caller may have had the lock since, the lease is lost after the last recorded outcome, and each new
   operation in the block raises ``LeaseLost``. After such an operation, its exit does too.
 
+A lock stays held after its block while a step that began there still runs: see ``block_work``. The journal shows the
+end of the block at once, since that work ends with its process.
+
 A block that another error ends keeps its lock for the next attempt, but a failed task frees it. If the block has
 results and another caller has had the lock, a retry holds the task. Only a person may waive this rule, or repeat a
 finished step: see ``rewind``. A block without results begins anew under a new lease.
@@ -34,6 +37,7 @@ from gossamer.mesh.extensions.consensus.base.backend import Outcome
 from gossamer.mesh.extensions.consensus.base.errors import LeaseLost, LockTimeout, VersionMismatch
 from gossamer.mesh.extensions.consensus.recipes.lease import GAP, Claim, Write
 from gossamer.mesh.extensions.tasks.execution.attempt import STEP, RunningAttempt
+from gossamer.mesh.extensions.tasks.execution.block_work import BlockWork
 from gossamer.mesh.extensions.tasks.execution.replay import Operation
 from gossamer.mesh.extensions.tasks.execution.scheduler import Scope
 from gossamer.mesh.extensions.tasks.journal import failures, rewind
@@ -79,6 +83,7 @@ class Hold:
     step: Operation | None
     number: int
     caller: asyncio.Task[Any] | None
+    work: BlockWork
     record: LeaseRecord | None = None  # if it is replayed
     unreplayed: set[str] = field(default_factory=set)  # outcomes that the function saw while it had the lease
     operations: list[str] = field(default_factory=list)  # that it has called since the last checkpoint
@@ -107,6 +112,7 @@ class Leases:
         self._lost: list[Hold] = []  # since the last checkpoint
         self._cut_short: list[Hold] = []  # by a cancel since the last loss, as in the other branches of a group
         self._kept: list[Hold] = []  # an error has ended their blocks, and may still end the attempt
+        self._outlasting: list[Hold] = []  # their blocks have ended before their steps
         self._failed: dict[str, Hold] = {}  # by lock, the last block that an error has ended
         self._misses = LockMisses(attempt)
         self._numbers: defaultdict[object, set[int]] = defaultdict(set)  # in use, by lock and try of a step
@@ -117,6 +123,9 @@ class Leases:
         """Return the recorded lease of this call, or else a new one. Raises what ``Lock.acquire`` raises."""
         request = Request(self._numbers_of(lock, step), _branch_number())
         step_name = step.name if step else ""
+        for other in (*self._open, *self._outlasting):
+            if other.lock._id == lock._id:
+                other.work.exempt(step)
         try:
             await self._give_number(request)
             await self._release_kept()
@@ -132,7 +141,7 @@ class Leases:
             # Only blocks have numbers, since a loop may ask in vain any number of times.
             request.numbers.discard(request.number)
             raise
-        hold = Hold(lock, claim, step, request.number, asyncio.current_task(), record)
+        hold = Hold(lock, claim, step, request.number, asyncio.current_task(), BlockWork(self._attempt.own), record)
         claim.before_release = partial(self._end, hold)
         claim.was_lost_in_block = lambda: hold.raises_loss
         claim.around_write = partial(self._write, hold)
@@ -252,6 +261,8 @@ class Leases:
 
     async def guard(self, operation: Operation) -> None:
         """Record the leases under which a new operation runs. Raises ``LeaseLost``."""
+        for hold in self._enclosing():
+            hold.work.on_begin(operation)
         await self._release_kept()
         self._misses.record_before(operation)
         holds = self._enclosing()
@@ -321,6 +332,10 @@ class Leases:
         """Note that a call of the function has ended."""
         name = operation.name
         tokens = self._attempt.status.leases.tokens
+        for hold in (*self._open, *self._outlasting):
+            if hold.work.has(operation) or (hold in self._open and hold.encloses_caller()):
+                hold.work.on_end(operation)
+        self._outlasting = [hold for hold in self._outlasting if hold.work.is_running]
         for hold in self._enclosing():
             hold.operations.append(name)
             hold.unreplayed.discard(name)
@@ -421,7 +436,7 @@ class Leases:
                 self._kept.remove(hold)
 
         claim.is_kept = True
-        claim.end()
+        claim.after_work(claim.end)
         self._kept.append(hold)
         hold.keeping = _start(release())
 
@@ -435,6 +450,9 @@ class Leases:
 
     def _remove(self, hold: Hold) -> None:
         self._open.remove(hold)
+        if hold.work.is_running and self._attempt.why != "fenced":
+            self._outlasting.append(hold)
+            hold.claim.outlast(hold.work.wait)
         if hold.takeover is not None:
             hold.takeover.cancel()
         self._attempt.own.notify()

@@ -55,6 +55,8 @@ async def replay_or_perform(
         attempt.cleanup.consider_fast_forward(operation)
         await attempt.safe_point(operation)
         await _admit_new_call(attempt, operation)
+        if attempt.quotas is not None:
+            await attempt.quotas.guard(operation)
         if attempt.leases is not None:
             await attempt.leases.guard(operation)
         attempt.calls.is_replaying = False

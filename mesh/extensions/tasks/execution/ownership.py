@@ -231,7 +231,7 @@ class Ownership:
         """Take a further slot until ``ended``, for a function that has outlived its call.
 
         ``name`` is that of its step, or "" for the function of the task. The next try of that step waits for it.
-        A job that the function has given to an executor is its own name.
+        A job that the function has given to an executor has the pair of that name and itself.
         """
         # A thread cannot be cancelled. If it did not count, timeouts would pile up threads beyond the agent's limit.
         self._slots.take()
@@ -245,6 +245,10 @@ class Ownership:
             self.notify()
 
         ended.add_done_callback(release)
+
+    def has_work_of(self, step: str) -> bool:
+        """Return whether the function, a thread or a job of ``step`` has outlived its call, and still runs."""
+        return any(step == (name[0] if isinstance(name, tuple) else name) for name in self.threads)
 
     # -- large values ------------------------------------------------------------------------------------------------
 

@@ -52,6 +52,7 @@ class Operation:
     parent: Operation | None
     is_cleanup: bool = False
     handles_error: bool = False  # it was called while an exception was being handled
+    is_step: bool = False  # it is a step or a ``once``
     is_once: bool = False  # its function is running, and must not be cut short
     has_run_once: bool = False  # it is a ``once`` whose function this attempt has called
     is_trying: bool = False  # it is a step or a ``once``, and a try of its function is under way

@@ -131,6 +131,7 @@ class Step:
         """Run the step or replay it, and return its result or raise its error."""
         attempt = self._attempt
         operation = self._operation
+        operation.is_step = True
         await require_kind(attempt, self._name, "step")
         # What has begun as a ``once`` must not run again, even if a deploy has made it a step since.
         is_once = is_once or self._name in attempt.status.onces.begun

@@ -573,6 +573,14 @@ class LockMissed(JournalEntry, frozen=True, tag="lock missed"):
     effects: int  # how many children and calls of ``once`` the task had begun
 
 
+class QuotaBlockEnded(JournalEntry, frozen=True, tag="quota block ended"):
+    """The function has left a block of ``quota.hold``. ``step`` and ``number`` are as in ``Leased``."""
+
+    quota: str
+    step: str
+    number: int
+
+
 class Checkpoint(JournalEntry, frozen=True, tag="checkpoint"):
     """The function has saved the value from which a long loop continues on replay."""
 

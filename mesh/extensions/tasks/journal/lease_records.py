@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Literal, TypeAlias
 
-from gossamer.mesh.extensions.tasks.journal.entries import Leased, LeaseEnded, LockMissed, WriteResult
+from gossamer.mesh.extensions.tasks.journal.entries import Leased, LeaseEnded, LockMissed, QuotaBlockEnded, WriteResult
 from gossamer.mesh.extensions.tasks.journal.operation_names import TIMER
 
 LOST_LEASE = f"{TIMER}lease/"  # with a token, in ``clears``: its critical section has no results, and restarts
@@ -40,6 +40,7 @@ class LeaseRecords:
     by_call: dict[LockCall, LeaseRecord] = field(default_factory=dict)
     misses: dict[LockCall, LockMissed] = field(default_factory=dict)
     tokens: dict[tuple[str, str], int] = field(default_factory=dict)  # by lock, and an operation that has a value
+    ended_quota_blocks: set[QuotaBlockEnded] = field(default_factory=set)
 
     @property
     def is_held(self) -> bool:
@@ -105,6 +106,7 @@ class LeaseRecords:
         self.by_token.clear()
         self.by_call.clear()
         self.misses.clear()
+        self.ended_quota_blocks.clear()
         for record in held:
             record.number = 1
             record.has_checkpoint = True

@@ -55,6 +55,7 @@ from gossamer.mesh.extensions.tasks.journal.entries import (
     Patched,
     Progress,
     Queued,
+    QuotaBlockEnded,
     Received,
     Receiving,
     Released,
@@ -222,6 +223,8 @@ def _apply(status: Status, entry: JournalEntry | None) -> None:
             status.leases.end(entry)
         case LockMissed():
             status.leases.miss(entry)
+        case QuotaBlockEnded():
+            status.leases.ended_quota_blocks.add(entry)
         case Checkpoint():
             status.leases.on_checkpoint()
             _on_checkpoint(status, entry)

@@ -1,0 +1,41 @@
+"""The context manager of ``quota.hold()``. In a durable task, it leaves its units to the running attempt."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from contextlib import AbstractAsyncContextManager, AsyncContextDecorator, AsyncExitStack
+from typing import Any
+
+from gossamer.mesh.base.blocks import Block, enter_block
+from gossamer.mesh.extensions.agents.waiting import current_holder
+
+
+class Hold(AsyncContextDecorator):
+    """One block of the quota ``key``. ``use`` takes its units, and frees them at its exit."""
+
+    def __init__(
+        self,
+        key: str,
+        use: Callable[[], AbstractAsyncContextManager[None]],
+        spawn: Callable[[Coroutine[Any, Any, None], str], object],
+    ) -> None:
+        self.key = key
+        self.use = use
+        self.spawn = spawn
+        self._exits = AsyncExitStack()
+
+    def _recreate_cm(self) -> Hold:
+        return Hold(self.key, self.use, self.spawn)
+
+    async def __aenter__(self) -> None:
+        await self._enter_block(enter_block())
+
+    async def _enter_block(self, block: Block) -> None:
+        holder = current_holder()
+        async with AsyncExitStack() as exits:
+            exits.callback(setattr, block, "is_open", False)
+            await exits.enter_async_context(self.use() if holder is None else holder.hold_quota(self, block))
+            self._exits = exits.pop_all()
+
+    async def __aexit__(self, *error: Any) -> None:
+        await self._exits.__aexit__(*error)
