@@ -459,6 +459,7 @@ class Leases:
 
     def _pass_on(self, hold: Hold) -> None:
         self._remove(hold)
+        self._attempt.own.awaits_threads |= hold.work.is_running
         # A held task is replayed now and then. If each replay renewed its lease, other callers could wait for days.
         stays_held = self._attempt.status.call_records.hold and self._attempt.calls.replay_check.differences
         if hold.is_recorded and not stays_held:

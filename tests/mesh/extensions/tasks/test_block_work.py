@@ -12,6 +12,7 @@ import pytest
 
 from gossamer import Agent, Fatal, Node, TaskContext
 from gossamer.blocking import BlockingTaskContext
+from gossamer.mesh.extensions.agents.control import Drain
 from gossamer.mesh.extensions.consensus.base.events import LeaseExpired
 from gossamer.sim import World
 
@@ -166,6 +167,32 @@ def test_the_next_attempt_keeps_it_for_the_thread_of_the_last(bank: Bank) -> Non
     bank.compete()
     bank.do(task.result())
     assert (bank.balance, len(runs), losses) == (110, 2, [])
+
+
+def test_a_drain_moves_no_task_from_its_thread_in_an_open_block(bank: Bank) -> None:
+    nodes = [bank.node]
+
+    async def job(ctx: TaskContext) -> None:
+        async with bank.account(nodes[-1]):
+            with suppress(TimeoutError):
+                await ctx.options(timeout=3, retries=0).step("deposit", bank.deposit_in_thread)
+            await ctx.sleep(8)
+
+    def successor(name: str, **options: Any) -> Node:
+        agent = Agent("bank")
+        agent.task("job")(job)
+        node = Node(name, **options)
+        node.add(agent)
+        nodes.append(node)
+        return node
+
+    task = bank.start(job)
+    bank.world.spawn(1, program=successor)
+    bank.world.run_for(4)
+    bank.world.start_in(bank.host, Drain().answer(bank.node))
+    bank.compete()
+    bank.do(task.result())
+    assert bank.balance == 110
 
 
 def test_the_function_continues_at_once_and_the_rival_after_an_hour(bank: Bank) -> None:
