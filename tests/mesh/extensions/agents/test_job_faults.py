@@ -281,7 +281,7 @@ def test_a_call_has_its_whole_timeout_after_a_reservation_or_pause(
     @boss.task("order")
     async def order(ctx: TaskContext) -> str:
         try:
-            return await ctx.options(timeout=step_s).once("call", boss.node.call, "work", work_s)
+            return await ctx.options(timeout=step_s).once("call", boss.node.call, "work", work_s, timeout=30)
         except (ProvidersBusy, RequestTimeout) as error:
             return type(error).__name__
 
