@@ -55,10 +55,10 @@ class Host:
         self._node = context.node
         self._task_runner, self._metrics = tasks, metrics
         self.directory = Directory(context)
-        self.caller = Caller(context, self.directory, metrics)
+        self.calls = OpenCalls(context)
+        self.caller = Caller(context, self.directory, metrics, self.calls.ends)
         self.folder_version = ""
         self.is_outdated = False
-        self.calls = OpenCalls(context)
         self.runners: dict[Agent, Runner] = {}
         self._handlers: dict[Agent, list[Callable[..., Any]]] = {}
         context.serve(DRAIN, self._drain, timeout=DRAIN_S)

@@ -262,6 +262,8 @@ class Runner:
             except ArgumentsRefused as wrong:
                 error = wrong
                 return Declined(self._invalid(wrong))
+            if ask.is_in_step:
+                self._calls.ends.begin(request.sender, ask.transfer)
             if ask.is_in_job:
                 self.jobs.begin_call(Job(request.sender, function.name))
             if ask.job:
@@ -300,9 +302,9 @@ class Runner:
                 self._report(function, request, began, ask, value, error)
             del error  # its traceback refers to this frame
             if thread_ends and not thread_ends[0].done():  # the caller gave up, and the thread still uses the slot
-                thread_ends[0].add_done_callback(lambda _: self.release(function.name))
+                thread_ends[0].add_done_callback(lambda _: self._end(function, request.sender, ask))
             else:
-                self.release(function.name)
+                self._end(function, request.sender, ask)
 
     async def _stream(
         self, function: Function, metrics: CallMetrics, request: Request[Any]
@@ -398,6 +400,11 @@ class Runner:
         HOLDER.set(None)  # a task on this node may be the caller
         CURRENT_TRY.set(None)
         self.occupy(function.name)
+
+    def _end(self, function: Function, sender: NodeId, ask: Ask | None) -> None:
+        if ask is not None:
+            self._calls.ends.end(sender, ask.transfer)
+        self.release(function.name)
 
     def _end_job_call(self, job: tuple[NodeId, int]) -> None:
         self._running_jobs[job] -= 1

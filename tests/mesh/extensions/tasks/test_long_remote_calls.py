@@ -11,7 +11,7 @@ from gossamer.sim import World
 shop = Agent("shop")
 
 
-def order(pay, seconds, *, is_plain=True, **limits):
+def order(pay, seconds, *, is_plain=True, cancels=False, **limits):
     """Return the ledger and the status of a saga that runs ``pay``. The bank takes ``seconds`` for a charge."""
     ledger = []
     bank = Agent("bank")
@@ -45,7 +45,10 @@ def order(pay, seconds, *, is_plain=True, **limits):
         second.node.add(bank)
         world.run_for(2)
         task = world.run(first.node.submit("buy"))
-        world.run_for(min(seconds, 8000) + 30)
+        world.run_for(2)
+        if cancels:
+            world.run(task.cancel())
+        world.run_for(seconds + 30)
         return ledger, world.run(task.refresh())
 
 
@@ -93,3 +96,20 @@ def test_a_longer_timeout_of_the_once_replaces_the_hour():
 def test_the_other_limits_still_end_a_call(pay, seconds, limits):
     ledger, task = order(pay, seconds, is_plain=False, **limits)
     assert (ledger, task.state) == (["refund"], "failed")
+
+
+@pytest.mark.parametrize(
+    ("pay", "options"),
+    [
+        (lambda ctx: ctx.step("pay", shop.node.call, "charge"), {"cancels": True}),
+        (lambda ctx: ctx.step("pay", shop.node.call, "charge", key="order"), {"cancels": True, "is_plain": False}),
+        (lambda ctx: ctx.step("pay", shop.node.call, "charge"), {}),
+        (lambda ctx: ctx.once("pay", shop.node.call, "charge", timeout=5), {}),
+        (lambda ctx: ctx.options(timeout=5).once("pay", call_bank), {}),
+        (WAYS["call"], {"timeout": 5}),
+    ],
+    ids=["cancel", "cancel with a key", "a step's timeout", "the call's", "the once's", "the provider's"],
+)
+def test_an_undo_waits_for_a_function_that_outlives_its_call(pay, options):
+    ledger, _ = order(pay, 100, **options)
+    assert ledger == ["charge", "refund"]
