@@ -90,6 +90,7 @@ async def dry_run(functions: Sequence[TaskFunction], status: Status, load: Load,
         # Nothing can differ, and a function without steps would do its real work here.
         return FITS
 
+    is_ending = status.request.do == "cancel" or status.retry.overdue is not None
     status.request = NO_REQUEST
     status.retry.overdue = None
     status.call_records.start(*function.code)
@@ -98,7 +99,7 @@ async def dry_run(functions: Sequence[TaskFunction], status: Status, load: Load,
     if attempt.calls.replay_check.differences and not attempt.calls.replay_check.is_certain:
         await asyncio.sleep(SECOND_REPLAY_S)
         attempt = await _replay(function, arguments, own, node_class)
-    return attempt.verdict()
+    return attempt.verdict(is_ending=is_ending)
 
 
 async def may_pass_added_steps(function: TaskFunction, arguments: bytes, own: Ownership, node_class: type) -> bool:
@@ -213,8 +214,8 @@ class _DryAttempt(RunningAttempt):
             return bool(self._new_work) and not (self.has_own_work and self.calls.replay_check.missing())
         return True
 
-    def verdict(self) -> Verdict:
-        """Return what this replay has shown."""
+    def verdict(self, *, is_ending: bool) -> Verdict:
+        """Return what this replay has shown. A task that ``is_ending`` is canceled, or has timed out."""
         check = self.calls.replay_check
         if self._node.used:
             return Verdict("unknown", f"it uses `agent.node.{self._node.used}` outside of steps, which needs a node")
@@ -239,7 +240,8 @@ class _DryAttempt(RunningAttempt):
             skipped = check.describe_skipped()
             return Verdict("skips", skipped) if skipped else self._fits()
         missing = check.missing()
-        if not missing:
+        # This replay is not interrupted, so it cannot reach the calls of a clean-up.
+        if not missing or is_ending:
             return self._fits()
         names = (repr(operation.name) for operation in self._new_work if operation.name[:1] not in ("", TIMER))
         return Verdict(
