@@ -1,12 +1,18 @@
 """Keeps the real nodes of tests apart: a discovery tag for each run of pytest, and the fixture ``own_mesh``."""
 
+from __future__ import annotations
+
 import hashlib
 import os
 import sys
 from dataclasses import replace
+from typing import TYPE_CHECKING
 
 from gossamer.mesh.base.simulated_process import SIMULATED
-from gossamer.transport.identity import Mesh
+
+if TYPE_CHECKING:
+    # Local commands import this module, and must not load the libraries for keys.
+    from gossamer.transport.identity import Mesh
 
 VARIABLE = "_GOSSAMER_OWN_MESH"  # in the environment, so that the test's child processes inherit it
 PREFIX = "made-by-a-test-"
