@@ -112,7 +112,10 @@ class KeyScope(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Context:
-    """The immutable metadata that is sent with a body, such as its trace."""
+    """The immutable metadata that is sent with a body, such as its trace.
+
+    Internal: ``__init__``, ``scope``.
+    """
 
     trace: Trace | None = None
     on_behalf_of: tuple[NodeId, ...] = ()
