@@ -99,6 +99,7 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     is_forced: bool = False  # see ``Requested``
     next_undo: str | None = None  # the name of the undo that runs now, or would run first
     queued_ms: int = 0
+    is_undo: bool = False
 
     @property
     def open_state(self) -> State:

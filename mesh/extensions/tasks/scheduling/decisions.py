@@ -171,7 +171,8 @@ def _is_poison(head: Head, owner: Owner, still_silent: int) -> bool:
     # The head counts the loss of an owner only at the next start.
     deaths = head.deaths + 1
     # A silent owner that has returned may only have been behind a partition, so it counts against the higher limit.
-    return deaths + still_silent >= DEATHS_MAX or deaths + len(head.silent) >= SILENCES_MAX
+    # So do all losses of an undo, since a wrong verdict would leave an effect in place.
+    return (deaths + still_silent >= DEATHS_MAX and not head.is_undo) or deaths + len(head.silent) >= SILENCES_MAX
 
 
 def canceled(by: str, now_ms: int, note: str = "") -> Ended:

@@ -9,8 +9,8 @@ from tests.mesh.extensions.tasks.sagas.story import History, run
 pytestmark = pytest.mark.pure
 
 # On 0.8, seed 5 leaves an effect, and 7 undoes one too early. In 114 and 126, undos wait for a former owner.
-# In 176, a branch is cancelled while it waits for another one to replay its call.
-SEEDS = [5, *(pytest.param(seed, marks=pytest.mark.soak) for seed in (7, 114, 126, 176, *range(10, 30)))]
+# In 176, a branch is cancelled while it waits for another one to replay its call. In 444, crashes hit an undo.
+SEEDS = [5, *(pytest.param(seed, marks=pytest.mark.soak) for seed in (7, 114, 126, 176, 444, *range(10, 30)))]
 
 
 @pytest.mark.parametrize("seed", SEEDS)
