@@ -1,19 +1,18 @@
 """Writes the difference between two plain values to a list, set, text or counter.
 
 Writing the whole new value would undo what others have written meanwhile. Lists need the most work: plain items have no
-identity, so the items of the versions must first be matched with each other.
+identity, so ``matching`` must first pair the items of the versions.
 
 Outside a transaction, it writes as many changes as the size of the difference needs.
 """
 
 from __future__ import annotations
 
-from collections import Counter, deque
-from collections.abc import Callable, Hashable, Iterator
-from functools import cache, partial
+from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import groupby
 from operator import itemgetter
-from typing import Any, NamedTuple, TypeAlias, cast
+from typing import Any, NamedTuple, cast
 
 from gossamer.crdt.core.errors import ChangeTooLarge, InvalidValue
 from gossamer.crdt.core.path import Name
@@ -21,19 +20,16 @@ from gossamer.crdt.core.value import Value, canonical
 from gossamer.crdt.defaults.marks import Keys
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.sequence.nested import ListStore
+from gossamer.crdt.tables.matching import Matches, field_of, id_of, match_by, match_edits, match_items, without_renamed
 from gossamer.crdt.tables.model import Sources
 from gossamer.crdt.tables.reading import StoredRecord
 from gossamer.crdt.tables.shape import REGISTER, Shape
-from gossamer.crdt.tables.spelling import is_respelled, meaning, respell
+from gossamer.crdt.tables.spelling import is_respelled, respell
 from gossamer.crdt.types.elements import names_in, remove_at
 from gossamer.crdt.types.list import List
 from gossamer.crdt.types.objects import Map
 from gossamer.crdt.types.placeholders import EMPTY
 from gossamer.crdt.types.text import CHUNK, Text
-
-Matches: TypeAlias = dict[int, int]  # from indices of one list to those of another
-# Returns a key by which items are matched, such as their content or their id, or None if the item has no such key.
-Trait: TypeAlias = Callable[[Value], Hashable]
 
 
 class RecordCopy(NamedTuple):
@@ -63,7 +59,8 @@ class ListAsRead(NamedTuple):
     """A list as it was stored when the program read it. ``names`` are those of its items, if it has any.
 
     ``sources`` and ``current`` are those of the ``EditOrigin``. ``on_replaced`` is called with the name of the items'
-    first field, if an item is replaced by a new one with the same value there.
+    first field, if an item is replaced by a new one with the same value there. If it ``is_copy``, a client's edit has
+    read it earlier, and follows its items as objects and by their names.
     """
 
     values: list[Value]
@@ -71,6 +68,7 @@ class ListAsRead(NamedTuple):
     sources: Sources | None = None
     current: list[Value] | None = None
     on_replaced: Callable[[str], None] | None = None
+    is_copy: bool = False
 
 
 def kept_items(shape: Shape, old: Value, new: Value, sources: Sources) -> list[tuple[int, int]]:
@@ -134,15 +132,19 @@ def is_equal(shape: Shape, one: Value, other: Value) -> bool:
     return is_same(one, other)
 
 
-def edit_object(handle: Any, shape: Shape, old: Value, new: Value) -> None:
-    """Write the difference between ``old`` and ``new``. The only maps that come here are inside lists."""
+def edit_object(handle: Any, shape: Shape, old: Value, new: Value, current: Value = None) -> None:
+    """Write the difference between ``old`` and ``new``. The only maps that come here are inside lists.
+
+    For a save, ``current`` is the object as the model shows it now.
+    """
     if is_same(old, new):
         return
     match shape.kind:
         case "map":
-            _edit_item(handle, shape, old, new)
+            _edit_item(handle, shape, old, new, current)
         case "list":
-            edit_list(handle, shape, old, new, ListAsRead(old))
+            read = ListAsRead(handle.value, current=current) if type(current) is list else ListAsRead(old)
+            edit_list(handle, shape, old, new, read)
         case "set":
             _edit_set(handle, old, new)
         case "text":
@@ -176,7 +178,7 @@ def _edit_set(handle: Any, old: list[Value], new: list[Value]) -> None:
         handle.add(after[raw])
 
 
-def _edit_item(item: Map, shape: Shape, old: dict[str, Value], new: dict[str, Value]) -> None:
+def _edit_item(item: Map, shape: Shape, old: dict[str, Value], new: dict[str, Value], current: Value = None) -> None:
     for key in old:
         if key not in new:
             item.delete(key)
@@ -197,7 +199,8 @@ def _edit_item(item: Map, shape: Shape, old: dict[str, Value], new: dict[str, Va
                 item[key] = value
             else:
                 is_new = is_converted or shape.at(key).kind_for(old.get(key)) != kind
-                edit_object(item._open(kind, key), shape.at(key), EMPTY[kind] if is_new else old[key], value)
+                shown = current.get(key) if type(current) is dict and not is_new else None
+                edit_object(item._open(kind, key), shape.at(key), EMPTY[kind] if is_new else old[key], value, shown)
         except InvalidValue as wrong:
             wrong.below(key)
             raise
@@ -210,35 +213,49 @@ def edit_list(handle: List, shape: Shape, old: list[Value], new: list[Value], re
     """
     item = shape.entries or REGISTER
     # Follow each item through the four versions: new, old, read, now.
-    to_old = match_items(item, new, old, read.sources)
+    current = None if read.is_copy else read.current
+    if current is None:
+        to_old = match_items(item, new, old, read.sources)
+        to_read = _match_stored(item, old, read.values)
+    else:
+        to_stored = _match_stored(item, current, read.values)
+        matched = match_edits(item, old, new, current, {at: read.values[place] for at, place in to_stored.items()})
+        if matched is None:
+            return
+        to_old, from_current = matched
+        to_read = {origin: to_stored[at] for at, origin in from_current.items() if at in to_stored}
     if read.on_replaced is not None and _has_replaced_item(item, old, new, to_old):
         read.on_replaced(item.identity)
-    to_read = _match_read(item, old, read)
-    if read.current is not None and _has_unclear_conflict(item, old, new, to_old, read):
-        if meaning(shape, new) == meaning(shape, read.current) and not _has_counter(item):
-            return  # the same save was made before
-        raise InvalidValue(
-            "an item that this write changes or removes has been changed or removed since `base` was read, and the "
-            "items have no `id` to tell which one it is now: read the record again, or give the items a field `id`"
-        )
-    if read.names is None:
+    if read.names is None and item.kind == "map":
         to_now = match_items(item, read.values, handle.value)
+    elif read.names is None:
+        to_now = match_by(read.values, handle.value, canonical)
     else:
         store = handle._doc.find(handle._path, ListStore)
-        to_now = _matches(read.names, [] if store is None else names_in(store), tuple)
+        to_now = match_by(read.names, [] if store is None else names_in(store), tuple)
     # Both are keyed by the index in ``new``. ``kept`` has the item's index as read, and ``places`` its index now.
     kept = {index: to_read[origin] for index, origin in sorted(to_old.items()) if origin in to_read}
     places = {index: to_now[origin] for index, origin in kept.items() if origin in to_now}
+    shown = dict(enumerate(read.current)) if read.current is not None and len(read.current) == len(handle) else {}
+    same_items = to_old if current is None else without_renamed(item, new, old, to_old)
     for index, place in places.items():
-        _edit_element(handle, place, item, old[to_old[index]], new[index])
+        if index in same_items:
+            _edit_element(handle, place, item, old[to_old[index]], new[index], shown.get(place))
+        else:
+            handle[place] = Map
+            _edit_item(handle.map(place), item, {}, new[index])
 
     # The base of a save may be older than the list that was read. Items that others have added since must not be
     # removed, and those that others have removed must not be added again.
-    is_older = read.current is not None
+    is_older = current is not None
     known = to_read.values() if is_older else range(len(read.values))
     added = [index for index in range(len(new)) if index not in (to_old if is_older else kept)]
-    if read.current is not None:
-        added = [index for index in added if not _is_added_already(item, new[index], old, read.current)]
+    if item.kind != "map":
+        # A plain value that replaces another is an addition, even if the other one has been removed.
+        unplaced = to_old.keys() - places.keys()
+        added = sorted({*added, *(index for index in unplaced if not is_same(old[to_old[index]], new[index]))})
+    if current is not None:
+        added = [index for index in added if not _is_added_already(item, new[index], old, current)]
     removed = {to_now[origin] for origin in known if origin in to_now} - set(places.values())
     shifted = {place: at for at, place in enumerate(place for place in range(len(handle)) if place not in removed)}
     remove_at(handle, removed)
@@ -249,117 +266,32 @@ def edit_list(handle: List, shape: Shape, old: list[Value], new: list[Value], re
     _insert(handle, item, new, added, places)
 
 
-def _has_unclear_conflict(item: Shape, old: list[Value], new: list[Value], to_old: Matches, read: ListAsRead) -> bool:
-    """Whether both a save and another write have changed or removed one item that has no id.
-
-    Values cannot show whether such an item was edited or replaced. A merge could lose an edit, or put it on another
-    item.
-    """
-    assert read.current is not None
-    without_id = {index for index, value in enumerate(old) if item.kind_for(value) == "map" and _id(value) is None}
-    if not without_id:
-        return False
-    left_by_save = {origin for index, origin in to_old.items() if _is_alike(item, old[origin], new[index])}
-    if without_id <= left_by_save:
-        return False
-    to_stored = _match_stored(item, read.current, read.values)
-    left_by_others = {
-        origin
-        for origin, at in match_items(item, old, read.current).items()
-        if at in to_stored and _is_unwritten(item, old[origin], read.current[at], read.values[to_stored[at]])
-    }
-    have_only_removed = len(left_by_save) == len(new) and len(left_by_others) == len(read.current)
-    return bool(without_id - left_by_save - left_by_others) and not have_only_removed
-
-
-def _is_alike(shape: Shape, one: Value, other: Value) -> bool:
-    return bool(one == other) or meaning(shape, one) == meaning(shape, other)
-
-
-def _is_unwritten(shape: Shape, old: Value, current: Value, stored: Value) -> bool:
-    """Whether ``current`` is still ``old``. It skips fields that are not ``stored``, whose defaults may vary."""
-    if not shape.fields or any(shape.kind_for(version) != "map" for version in (old, current, stored)):
-        return _is_alike(shape, old, current)
-    return all(
-        _is_unwritten(field, old.get(key), current.get(key), stored.get(key))
-        for key, field in shape.fields.items()
-        if key in stored or field.kind != "register"
-    )
-
-
-def _has_counter(shape: Shape) -> bool:
-    return shape.kind == "counter" or (shape.kind == "map" and any(map(_has_counter, shape.fields.values())))
-
-
 def _is_added_already(item: Shape, value: Value, old: list[Value], current: list[Value]) -> bool:
     """Whether an earlier save of the same edit has added this item, as when a web form is submitted twice.
 
     An item without an id never counts, since the program may want several equal ones.
     """
-    if _id(value) is None:
+    if id_of(value) is None:
         return False
     is_there = any(is_equal(item, value, other) for other in current)
     was_there = any(is_equal(item, value, other) for other in old)
     return is_there and not was_there
 
 
-def _match_read(item: Shape, old: list[Value], read: ListAsRead) -> Matches:
-    """Pair the items of ``old`` with those of ``read.values``. For a save, that goes through ``read.current``."""
-    if read.current is None:
-        return _match_stored(item, old, read.values)
-    to_stored = _match_stored(item, read.current, read.values)
-    return {index: to_stored[at] for index, at in match_items(item, old, read.current).items() if at in to_stored}
-
-
-def match_items(item: Shape, values: list[Value], others: list[Value], sources: Sources | None = None) -> Matches:
-    """Pair the items of two versions of a list. With ``sources``, the program has changed the objects of ``others``."""
-    if item.kind != "map":
-        return _matches(values, others, canonical)
-    by_value: list[Trait] = [canonical, _id, partial(meaning, item)]
-    if sources is None or item.is_frozen:
-        by_value.append(_first_field(item, values, others))
-    if sources is None:
-        return _matches(values, others, *by_value)
-
-    def source(value: Value) -> Hashable:
-        if id(value) not in sources:
-            return None
-        original, _ = sources[id(value)]
-        return id(original)
-
-    # A changed item is still the same object. So another one is new, whatever its first field is.
-    return _matches(values, others, source, *by_value)
-
-
-def _id(value: Value) -> Hashable:
-    return None if type(value) is not dict or value.get("id") is None else canonical(value["id"])
-
-
-def _first_field(item: Shape, *versions: list[Value]) -> Trait:
-    """Return the trait that stands in for an id. A value that several items of a version share identifies none."""
-    key = partial(_field, item.identity)
-
-    @cache
-    def shared() -> set[Hashable]:
-        return {value for items in versions for value, count in Counter(map(key, items)).items() if count > 1}
-
-    return lambda value: None if key(value) in shared() else key(value)
-
-
 def _has_replaced_item(item: Shape, old: list[Value], new: list[Value], to_old: Matches) -> bool:
     """Whether an added item has the first field of a removed one, so that the program may mean the same item."""
     kept = set(to_old.values())
-    removed = {_field(item.identity, value) for index, value in enumerate(old) if index not in kept}
+    removed = {field_of(item.identity, value) for index, value in enumerate(old) if index not in kept}
     removed.discard(None)
-    return any(_field(item.identity, value) in removed for index, value in enumerate(new) if index not in to_old)
+    return any(field_of(item.identity, value) in removed for index, value in enumerate(new) if index not in to_old)
 
 
 def _match_stored(item: Shape, values: list[Value], stored: list[Value]) -> Matches:
     """Pair the items of the model with the stored ones, which may lack fields or have further ones."""
     if len(values) == len(stored) and all(map(partial(_has_same_registers, item), values, stored)):
         return {index: index for index in range(len(values))}
-    return _matches(
-        values, stored, canonical, partial(_field, item.identity), lambda value: type(value) is dict or None
+    return match_by(
+        values, stored, canonical, partial(field_of, item.identity), lambda value: type(value) is dict or None
     )
 
 
@@ -369,55 +301,14 @@ def _has_same_registers(item: Shape, value: Value, stored: Value) -> bool:
     return all(value[key] == stored[key] for key in value.keys() & stored.keys() if item.at(key).kind == "register")
 
 
-def _field(key: str, value: Value) -> Hashable:
-    return canonical(value[key]) if type(value) is dict and key in value else None
-
-
-def _matches(values: list[Value], others: list[Value], *traits: Trait) -> Matches:
-    """Pair the values that share the first trait, and then the rest by the next trait."""
-    matches: Matches = {}
-    for trait in traits:
-        if len(matches) == min(len(values), len(others)):
-            break
-        _match_in_place(values, others, trait, matches)
-        free: dict[Hashable, deque[int]] = {}
-        for index in sorted(set(range(len(others))) - set(matches.values())):
-            free.setdefault(trait(others[index]), deque()).append(index)
-        free.pop(None, None)
-        for index, value in enumerate(values):
-            if not free or index in matches:
-                continue
-            candidates = free.get(trait(value))
-            if candidates:
-                matches[index] = candidates.popleft()
-    return matches
-
-
-def _match_in_place(values: list[Value], others: list[Value], trait: Trait, matches: Matches) -> None:
-    """Pair the values that have kept their place, so that it is clear which of several equal ones was changed."""
-    taken = set(matches.values())
-    from_start = zip(range(len(values)), range(len(others)), strict=False)
-    from_end = zip(reversed(range(len(values))), reversed(range(len(others))), strict=False)
-    for pairs in (from_start, from_end):
-        for index, other in pairs:
-            if index in matches or other in taken:
-                continue
-            own = trait(values[index])
-            if own is not None and own == trait(others[other]):
-                matches[index] = other
-                taken.add(other)
-            elif len(values) != len(others):
-                break  # from here on they are shifted
-
-
-def _edit_element(handle: List, index: int, item: Shape, old: Value, new: Value) -> None:
+def _edit_element(handle: List, index: int, item: Shape, old: Value, new: Value, current: Value) -> None:
     if is_same(old, new):
         return
     _, name = handle._at_index(index)
     if name is None or item.kind_for(new) != "map":
         handle[index] = new
     else:
-        _edit_item(handle.map(index), item, old, new)
+        _edit_item(handle.map(index), item, old, new, current)
 
 
 def _move(handle: List, places: Matches) -> Matches:

@@ -11,7 +11,8 @@ from collections.abc import Iterator
 
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.value import Value
-from gossamer.crdt.tables.edits import is_equal, match_items
+from gossamer.crdt.tables.edits import is_equal
+from gossamer.crdt.tables.matching import match_items
 from gossamer.crdt.tables.model import PlainModel
 from gossamer.crdt.tables.reading import ABSENT
 from gossamer.crdt.tables.shape import REGISTER, Shape

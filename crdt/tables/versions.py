@@ -7,10 +7,11 @@ from typing import Any
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.value import Value, check_key
 from gossamer.crdt.tables.change import RecordChange
-from gossamer.crdt.tables.edits import is_equal, is_same, match_items
+from gossamer.crdt.tables.edits import is_equal, is_same
+from gossamer.crdt.tables.matching import match_items
 from gossamer.crdt.tables.model import Model
 from gossamer.crdt.tables.reading import ABSENT
-from gossamer.crdt.tables.shape import REGISTER, Shape
+from gossamer.crdt.tables.shape import Shape
 
 
 def saved_versions(model: Model, id: str, base: Any, record: Any) -> tuple[Value, Value]:
@@ -49,10 +50,10 @@ def undone(shape: Shape, before: Value, after: Value, now: Value) -> Value:
             for key in before | after
         }
         return {key: entry for key, entry in entries.items() if entry is not ABSENT}
-    if kinds == {"list"}:
-        return _undone_items(shape.entries or REGISTER, before, after, now)
+    if kinds == {"list"} and shape.entries is not None:
+        return _undone_items(shape.entries, before, after, now)
     if len(kinds) == 1 and kinds != {"register"}:
-        return before  # the differences of sets, texts and counters merge
+        return before  # the differences of plain lists, sets, texts and counters merge
     return before if is_equal(shape, after, now) else after
 
 

@@ -214,20 +214,23 @@ class RecordWriter:
         if kind == "map":
             self._edit_map(path, shape, old, new, now)
         elif kind == "list":
-            edit_list(handle, shape, old, new, self._list_as_read(path, old))
+            edit_list(handle, shape, old, new, self._list_as_read(path, shape, old))
         else:
             edit_object(handle, shape, old, new)
 
-    def _list_as_read(self, path: Keys, default: list[Value]) -> ListAsRead:
-        values = _value_at(self._read.value, path)
+    def _list_as_read(self, path: Keys, shape: Shape, default: list[Value]) -> ListAsRead:
+        # Plain values have no names by which a client's edit could find them, so it matches them as a save does.
+        is_copy = self._origin.copy is not None and shape.entries is not None
+        read = self._read if is_copy else self._origin.stored
+        values = _value_at(read.value, path)
         sources = self._origin.sources
         # Only an ``edit`` has sources. All other writes have only the values of the items.
         on_replaced = None if sources is None else partial(self._warn_of_replaced_item, path)
         if type(values) is not list:
             return ListAsRead(default, sources=sources, on_replaced=on_replaced)
-        current = _value_at(self._origin.current, path) if self._origin.copy is None else None
-        names = self._read.item_names.get(path)
-        return ListAsRead(values, names, sources, current if type(current) is list else None, on_replaced)
+        current = _value_at(self._origin.current, path)
+        names = read.item_names.get(path)
+        return ListAsRead(values, names, sources, current if type(current) is list else None, on_replaced, is_copy)
 
     def _warn_of_replaced_item(self, path: Keys, first_field: str) -> None:
         key, _ = self._stored.path

@@ -36,7 +36,12 @@ def others_write(rng, replicas, id, numbers, by_snapshot):
             send(writer.doc, rng.choice(replicas).doc, by_snapshot)
 
 
-def have_changed_one_item(base, ours, theirs):
+def have_changed_one_item(refusal, base, ours, theirs):
+    """Whether the refusal has a cause. ``test_table_lists`` has the finer rules for plain values."""
+    for key in refusal.path:
+        base, ours, theirs = base[key], ours[key], theirs[key]
+    if refusal.path != ("items",):
+        return ours != base != theirs
     return any(ours.count(item) < base.count(item) > theirs.count(item) for item in base)
 
 
@@ -81,8 +86,8 @@ def test_save_writes_the_difference_and_nothing_else(rng, by_snapshot):
 
         try:
             change = editor.table.save(id, editor.model(**new), base=editor.model(**base))
-        except InvalidValue:
-            assert have_changed_one_item(base["items"], new["items"], before["items"])
+        except InvalidValue as refusal:
+            assert have_changed_one_item(refusal, base, new, before)
             assert replicas[-1].fields(newest[id]) == before
             continue
 
@@ -111,8 +116,8 @@ def test_revert_undoes_one_change_and_keeps_newer_values(rng, by_snapshot):
 
         try:
             editor.table.revert(change)
-        except InvalidValue:
-            assert have_changed_one_item(change.new.items, change.old.items, before["items"])
+        except InvalidValue as refusal:
+            assert have_changed_one_item(refusal, editor.fields(change.new), editor.fields(change.old), before)
             assert editor.fields(editor.table["default"]) == before
             continue
 

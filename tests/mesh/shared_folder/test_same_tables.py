@@ -1,6 +1,7 @@
 """The tests of a node's table also pass on a blocking client's, except for the differences that the manual lists."""
 
 import re
+from contextlib import nullcontext
 from dataclasses import dataclass, field, make_dataclass
 from importlib import import_module
 
@@ -110,3 +111,16 @@ def test_the_last_assignment_of_a_batch_holds_in_a_record_of_an_earlier_model(cl
         batch.put(shelves, "a", new({}, [2]))
         batch.put(shelves, "a", new({"tea": 1}))
     assert shelves["a"] == new({"tea": 1}, [1])
+
+
+@pytest.mark.parametrize(("day", "expected"), [(2, [8, 6, 4, 8]), (1, [8, 4, 8, 8])])
+def test_an_edit_of_plain_values_merges_with_a_write_to_another_position_and_is_otherwise_refused(day, expected):
+    model = make_dataclass("Week", [("hours", list[int])])
+    doc = Document("desk")
+    ours, theirs = doc.table("t", model), doc.table("t", model)
+    ours["x"] = model([8, 8, 8, 8])
+    with pytest.raises(InvalidValue, match="`id`") if day == 1 else nullcontext(), ours.edit("x") as week:
+        week.hours[1] = 6
+        with theirs.edit("x") as other:
+            other.hours[day] = 4
+    assert ours["x"].hours == expected
