@@ -7,6 +7,7 @@ import logging
 from copy import deepcopy
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
+from operator import methodcaller
 from pathlib import PurePosixPath
 from random import Random
 from typing import Annotated, Literal
@@ -119,6 +120,21 @@ def test_queries_equal_those_in_plain_python_also_beside_records_that_do_not_fit
                 assert query.answered(remote, shop.run) == query.expected(records), query
 
 
+def written_alike(shop, local, remote, write):
+    """Return the change that both tables make, or None if both refuse the write for a conflict in a list."""
+    try:
+        change = write(local)
+    except InvalidValue as refusal:
+        assert "another write has changed this list" in str(refusal)
+    else:
+        same = shop.run(write(remote))
+        assert (same.old, same.new, same.member) == (change.old, change.new, shop.members[0].name)
+        return change
+    with pytest.raises(InvalidValue, match="another write has changed this list"):
+        shop.run(write(remote))
+    return None
+
+
 @pytest.mark.parametrize("seed", SEEDS)
 def test_writes_equal_those_of_a_table_that_has_the_model(seed):
     rng = Random(seed)
@@ -146,13 +162,11 @@ def test_writes_equal_those_of_a_table_that_has_the_model(seed):
                     local[id] = new
                     shop.run(remote.put(id, new))
                 case "save":
-                    change = local.save(id, new, base=base)
-                    same = shop.run(remote.save(id, new, base=base))
-                    assert (same.old, same.new, same.member) == (change.old, change.new, shop.members[0].name)
-                    changes.append((local, remote, change))
+                    if change := written_alike(shop, local, remote, methodcaller("save", id, new, base=base)):
+                        changes.append((local, remote, change))
                 case "revert" if changes and changes[-1][2].id in local:
                     local, remote, change = changes.pop()
-                    assert shop.run(remote.revert(change)).new == local.revert(change).new
+                    written_alike(shop, local, remote, methodcaller("revert", change))
                 case "delete":
                     del local[id]
                     shop.run(remote.delete(id))
