@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from contextvars import ContextVar
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
-from gossamer.transport.base import Env
-from gossamer.transport.identity import ED25519, Suite
+if TYPE_CHECKING:
+    # Local commands import this module, and must load neither asyncio nor the libraries for keys.
+    from gossamer.transport.base import Env
+    from gossamer.transport.identity import Suite
 
 WORLD_SECRET = "the secret of a world"  # used by nodes that a world spawns, and by those with ``paired=True``
 
@@ -32,5 +34,7 @@ SIMULATED: ContextVar[SimulatedProcess | None] = ContextVar("gossamer.simulated_
 
 def suite_of(env: Env | None) -> Suite:
     """Return the signature scheme for a node or client with this ``env=``. The simulator may replace Ed25519."""
+    from gossamer.transport.identity import ED25519
+
     source = env or SIMULATED.get()
     return ED25519 if source is None else source.suite
