@@ -41,6 +41,10 @@ def test_every_class_in_a_public_signature_can_be_imported() -> None:
         docs = [each.__doc__ or "" for each in getattr(thing, "__mro__", ())]
         internal = "".join(each.partition("Internal: ")[2] for each in docs)  # the reference leaves these out
         parts = {name: each for name, each in parts.items() if f"``{name}``" not in internal}
+        if dataclasses.is_dataclass(thing) and any(
+            f"``{each.name}``" in internal for each in dataclasses.fields(thing)
+        ):
+            parts.pop("__init__", None)  # it repeats the fields, of which the public ones are checked
         for name, member in () if path in OPAQUE else parts.items():
             missing |= {f"{path}.{name}: {each}" for each in named_by(member) if each not in public}
     assert not missing, "\n".join(sorted(missing))

@@ -114,7 +114,7 @@ class KeyScope(NamedTuple):
 class Context:
     """The immutable metadata that is sent with a body, such as its trace.
 
-    Internal: ``__init__``, ``scope``.
+    Internal: ``scope``.
     """
 
     trace: Trace | None = None
