@@ -7,6 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from gossamer.mesh.base.own_mesh import RUN_VARIABLE
 from tests.mesh.cli.test_pair import LOCAL, SECRET, machine
 from tests.mesh.cli.test_paired import script
 from tests.mesh.cli.test_up import gossamer
@@ -16,7 +17,10 @@ pytestmark = [pytest.mark.released, pytest.mark.previous, pytest.mark.skipif(sys
 
 
 @pytest.mark.parametrize("old", ["desk", "laptop", "desk laptop"])
-def test_both_sides_take_paired_members_and_a_service(old, previous_python, tmp_path):
+def test_both_sides_take_paired_members_and_a_service(old, previous_python, tmp_path, monkeypatch):
+    # Neither a service nor the previous release knows of this run. Their own homes keep these nodes apart.
+    monkeypatch.delenv(RUN_VARIABLE, raising=False)
+    monkeypatch.setattr("gossamer.pytest_plugin.current_run", None)
     homes = {name: machine(tmp_path / name) | {"HOME": str(tmp_path / name)} for name in ("desk", "laptop")}
     (tmp_path / "mesh.secret").write_text(SECRET)
     with ExitStack() as exits:

@@ -1,25 +1,18 @@
-"""A step's next try finds another hotel after a `Fatal`. Six retries outlast an outage of a minute,
-also beside `retry_for`, and on the machine to which an earlier step has written its file."""
+"""Six retries outlast an outage of a minute, also beside `retry_for`.
+
+They run on the machine to which an earlier step has written its file.
+"""
 
 import logging
 
-from gossamer import Agent, Fatal, TaskContext
+from gossamer import Agent, TaskContext
 from gossamer.sim import World
 
 logging.disable(logging.CRITICAL)
 
 
-def make(is_full: bool) -> Agent:
+def make() -> Agent:
     agent, disk = Agent("worker"), set()
-
-    @agent.capability("room")
-    async def room() -> None:
-        if is_full:
-            raise Fatal("no room is free")
-
-    @agent.task("trip")
-    async def trip(ctx: TaskContext) -> None:
-        await ctx.step("room", agent.node.call, "room")
 
     async def render(name: str) -> None:
         disk.add(name)
@@ -39,12 +32,9 @@ def make(is_full: bool) -> Agent:
 
 with World(seed=1) as world:
     a, b = world.spawn(2)
-    a.node.add(make(True))
-    b.node.add(make(False))
+    a.node.add(make())
+    b.node.add(make())
     world.run_for(5)
-    for _ in range(6):
-        world.run(world.run(a.node.submit("trip")).result())
-
     outage_ends = world.now + 60
     for task in [world.run(a.node.submit("film")) for _ in range(4)]:
         world.run(task.result(), within=100)

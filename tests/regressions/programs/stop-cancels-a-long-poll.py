@@ -1,4 +1,4 @@
-"""A handler waits for news that never come. A plain `stop()` must cancel it without delay."""
+"""A handler waits for news that never come. A stop without a grace period must cancel it without delay."""
 
 import asyncio
 from contextlib import suppress
@@ -23,6 +23,6 @@ with World(seed=1) as world:
     world.start(poll(web.node, backend.node.id))
     world.run_for(1)
     began = world.now
-    world.run(backend.node.stop())
+    world.run(backend.node.stop(grace=0))
     took = world.now - began
 assert took < 3, f"the stop took {took:.1f} s"
