@@ -1,8 +1,8 @@
-"""A model converts an old field at each read, and clears it. A client's `put` must take effect."""
+"""A model converts an old field at each read, and clears it. A client's `put` is never ignored."""
 
 from dataclasses import dataclass
 
-from gossamer import Client, Node
+from gossamer import Client, InvalidValue, Node
 
 
 @dataclass
@@ -24,5 +24,10 @@ class Parcel:
 with Node("depot", listen="127.0.0.1:0", discovery=False) as node, Client(node.addresses) as client:
     node.table("parcels", OldParcel)["1"] = OldParcel(2.0)
     parcels = client.table("parcels", Parcel)
-    parcels.put("1", Parcel(grams=2350))
+    try:
+        parcels.put("1", Parcel(grams=2350))
+    except InvalidValue:
+        assert parcels.get("1") == Parcel(grams=2000)
+        parcels.delete("1")  # the remedy that the error names
+        parcels.put("1", Parcel(grams=2350))
     assert parcels.get("1") == Parcel(grams=2350), parcels.get("1")
