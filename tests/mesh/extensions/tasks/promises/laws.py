@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from tests.mesh.extensions.tasks.promises import values
 from tests.mesh.extensions.tasks.promises.ledger import Entry, History
-from tests.mesh.extensions.tasks.promises.program import Ask, Child, Data, Once, Options, Sleep, Step, walk
+from tests.mesh.extensions.tasks.promises.program import Ask, Child, Data, Once, Options, Sleep, Step, Try, Within, walk
 
 REQUESTS = ("submit", "answer", "cancel", "pause", "resume", "retry")
 REFUSALS = ("NotAsked", "AlreadyAnswered", "TaskOver", "UnknownTask")  # after any other error a request may take effect
@@ -74,6 +74,19 @@ class Task:
 
     def operation(self, name: str) -> Data:
         return self._operations[name.partition("#")[0]]
+
+    def may_handle_error(self, name: str) -> bool:
+        """Whether the operation is in an ``except`` or a ``finally`` block."""
+        parts = list(walk(self.job.program))
+        handlers = tuple(each.handler for each in parts if isinstance(each, Try | Within))
+        cleanups = tuple(each.cleanup for each in parts if isinstance(each, Try))
+        return any(each is self.operation(name) for each in walk((handlers, cleanups)))
+
+    def may_have_reversed_work(self) -> bool:
+        """Whether a ``once`` or child has handled an error after an earlier one. No further attempt follows that."""
+        effects = [each for each in self.of("begin", "submitted") if each.once or each.kind == "submitted"]
+        names = list(dict.fromkeys(each.name for each in effects))
+        return any(map(self.may_handle_error, names[1:]))
 
     def possible(self, request: str) -> list[Entry]:
         """The requests of this kind that have, or may have, taken effect."""
@@ -183,7 +196,7 @@ def _may_be_cut_short(task: Task, op: Once) -> bool:
 
 def recorded_steps_do_not_run_again(task: Task) -> Iterator[str]:
     """No run repeats a step that has returned, whatever its value. Without faults no later run repeats a step that has
-    an outcome. The steps in a step that is tried again are exempt."""
+    an outcome. The steps in a step that is tried again are exempt, and a later run may clean up again."""
     steps = [each for each in walk(task.job.program) if isinstance(each, Step)]
     nested = {inner.name for each in steps for inner in walk(each.body) if hasattr(inner, "name")}
     returned, ended = set(), set()
@@ -193,7 +206,7 @@ def recorded_steps_do_not_run_again(task: Task) -> Iterator[str]:
         elif each.kind == "outcome" and not each.orphan and not task.history.outages:
             ended.add(each.name)
         elif each.kind == "begin" and task.operation(each.name).name not in nested:  # noqa: SIM102
-            if (each.run, each.name) in returned or each.name in ended:
+            if (each.run, each.name) in returned or (each.name in ended and not task.may_handle_error(each.name)):
                 yield f"{each.name} ran again at {each.at:.3f}"
 
 
@@ -282,6 +295,9 @@ def finished_task_rests(task: Task) -> Iterator[str]:
 def end_has_a_cause(task: Task) -> Iterator[str]:
     """A result was returned, an error was raised on the committed path, a cancel was requested."""
     committed = {name: outcome for each in task.onces for name, outcome in each.path.items()}
+    for each in task.of("begin"):
+        if not each.once and task.may_handle_error(each.name):
+            committed.pop(each.name, None)  # a later run may clean up again, with another outcome
     exits = [each for each in task.of("exit") if each.how != "cancel"]
     exits = [each for each in exits if all(committed.get(name, found) == found for name, found in each.path.items())]
     returns = [each.path for each in task.of("exit") if each.how == "return"]
@@ -294,7 +310,8 @@ def end_has_a_cause(task: Task) -> Iterator[str]:
             case "failed" if "3 nodes died" in end.error:
                 has_cause = task.may_have_lost_three_owners()
             case "failed":
-                raised = [error for each in exits for error in each.errors or () if error[0] != "Glitched"]
+                raised = [error for each in exits for error in each.errors or ()]
+                raised = [error for error in raised if error[0] != "Glitched" or task.may_have_reversed_work()]
                 has_cause = any(kind in end.error or (text and text in end.error) for kind, text in raised)
                 has_cause |= bool(returns) and task.job.result in values.REFUSABLE
             case _:
@@ -333,7 +350,8 @@ def healthy_mesh_replies(task: Task) -> Iterator[str]:
     """A reading succeeds when no fault is active. A request succeeds, or is refused, before the first fault."""
     first_fault = min((each.begin for each in task.history.outages), default=inf)
     for each in task.of(*REQUESTS):
-        if each.at < first_fault and each.reply not in ("ok", *REFUSALS):
+        is_reversed = each.kind == "retry" and each.reply == "UsageError" and task.may_have_reversed_work()
+        if each.at < first_fault and each.reply not in ("ok", *REFUSALS) and not is_reversed:
             yield f"{each.kind} raised {each.reply}: {each.text}"
     for each in task.of("read"):
         if each.calm and not each.state and each.text:

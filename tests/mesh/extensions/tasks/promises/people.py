@@ -218,7 +218,7 @@ class People:
     async def _retry(self) -> None:
         """Until it is acknowledged or refused."""
         while True:
-            if await self._command("retry", self.job.via) in ("ok", *REFUSALS):
+            if await self._command("retry", self.job.via) in ("ok", "UsageError", *REFUSALS):
                 return
             await asyncio.sleep(AGAIN_S)
 
