@@ -69,7 +69,7 @@ def one_copy_is_an_acknowledgement() -> Iterator[None]:
         yield
 
 
-@mutant("no revival", 88, 96, 106)
+@mutant("no revival", 21, 67, 179)
 def old_copy_revives_a_task() -> Iterator[None]:
     """A keeper that has forgotten a record takes it back from a member that returns."""
     with patch.object(RecordStore, "was_removed", lambda self, key: False):
