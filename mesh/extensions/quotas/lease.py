@@ -2,7 +2,7 @@
 
 The holder names its grantors in its own log, and only a share with named grantors is ever reclaimed. The two sides
 cannot each use their own view of the members: it changes when one stops or joins, which the other side may not see.
-Whoever has the names also has all that the holder used without a lease. A named member is a grantor, online or not,
+A node with the names also has all that the holder used without a lease. A named member is a grantor, online or not,
 until it is retired or the holder has replaced it.
 
 Both sides use one step, ``exchange``: enough grantors store this node's writes, and this node then fetches theirs. A

@@ -73,7 +73,7 @@ def test_a_minority_says_why_it_waits_and_then_makes_up_for_the_last_time(world:
 
 @pytest.mark.parametrize("cut_at", [30.0, 58.0, 60.003, 60.005, 60.007])
 def test_a_run_begins_on_one_side_whenever_the_partition_does(world: World, cut_at: float) -> None:
-    """A cut between the search for a key and the creation of its task leaves one task on each side."""
+    """A partition between the search for a key and the creation of its task leaves one task on each side."""
     *_, laptop = start(world, 3, clock := Clock(world))
     run_to(world, cut_at)
     with world.partition([laptop]):
