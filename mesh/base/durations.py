@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextvars import ContextVar
 from datetime import timedelta
 from typing import overload
 
@@ -13,6 +14,12 @@ class DefaultLimit(float):
 
 
 CALL_S: float = DefaultLimit(30.0)  # the default timeout for the call of an agent
+
+ONCE_CALL_S: ContextVar[float] = ContextVar("gossamer.once_call_s", default=0.0)
+"""How long a call or request without a timeout is awaited in a ``once``, and in the capabilities that serve one.
+
+Elsewhere it is 0. A ``once`` is not tried again, and its undo would overtake a function that is still running.
+"""
 
 
 @overload

@@ -14,7 +14,7 @@ from typing import Any, Generic, Protocol
 import msgspec
 
 from gossamer.crdt.typed.plain import plain
-from gossamer.mesh.base.durations import DefaultLimit
+from gossamer.mesh.base.durations import ONCE_CALL_S, DefaultLimit
 from gossamer.mesh.base.errors import (
     AnswerLost,
     BodyInvalid,
@@ -42,7 +42,7 @@ from gossamer.mesh.extensions.agents.records import AgentEntry, may_call
 from gossamer.mesh.extensions.agents.reserved_slots import STARVED_S
 from gossamer.mesh.extensions.agents.results import Marked, as_type
 from gossamer.mesh.extensions.agents.spaces import SPACE
-from gossamer.mesh.extensions.agents.waiting import CURRENT_TRY, ONCE_CALL_S, SERVES_STEP, CurrentTry
+from gossamer.mesh.extensions.agents.waiting import CURRENT_TRY, SERVES_STEP, CurrentTry
 from gossamer.mesh.extensions.agents.wire import FULL, INVALID, RETRY_AFTER, SENT, Answer, Ask, as_body, handler_name
 from gossamer.mesh.messaging.content.part import is_parts
 from gossamer.mesh.messaging.content.received import Encoded

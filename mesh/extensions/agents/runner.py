@@ -12,7 +12,7 @@ from typing import Any, Literal, Protocol
 import msgspec
 
 from gossamer.crdt.typed.plain import plain
-from gossamer.mesh.base.durations import CALL_S, DefaultLimit
+from gossamer.mesh.base.durations import CALL_S, ONCE_CALL_S, DefaultLimit
 from gossamer.mesh.base.error_texts import leaves
 from gossamer.mesh.base.errors import MeshError
 from gossamer.mesh.base.loggers import escaping_logger
@@ -35,7 +35,7 @@ from gossamer.mesh.extensions.agents.provider_choice import LIMIT_USUAL
 from gossamer.mesh.extensions.agents.records import AgentEntry, may_call
 from gossamer.mesh.extensions.agents.reserved_slots import Reservations
 from gossamer.mesh.extensions.agents.results import marked
-from gossamer.mesh.extensions.agents.waiting import CURRENT_TRY, HOLDER, ONCE_CALL_S, SERVES_STEP
+from gossamer.mesh.extensions.agents.waiting import CURRENT_TRY, HOLDER, SERVES_STEP
 from gossamer.mesh.extensions.agents.wire import (
     FULL,
     INVALID,

@@ -10,6 +10,7 @@ from math import inf
 from typing import Any, Protocol, TypeVar
 
 from gossamer.mesh.base.blocks import Block
+from gossamer.mesh.base.durations import ONCE_CALL_S as ONCE_CALL_S
 
 T = TypeVar("T")
 
@@ -80,12 +81,6 @@ CURRENT_TRY: ContextVar[CurrentTry | None] = ContextVar("gossamer.current_try", 
 
 SERVES_STEP: ContextVar[bool] = ContextVar("gossamer.serves_step", default=False)
 """Whether the running capability was called by a step, directly or through other capabilities."""
-
-ONCE_CALL_S: ContextVar[float] = ContextVar("gossamer.once_call_s", default=0.0)
-"""How long a call without a timeout is awaited in a ``once``, and in the capabilities that serve one. Elsewhere 0.
-
-A ``once`` is not tried again, and its undo would overtake a function that is still running.
-"""
 
 
 def current_holder() -> SlotHolder | None:

@@ -30,6 +30,9 @@ def order(pay, seconds, *, is_plain=True, cancels=False, **limits):
     async def relay() -> str:
         return await bank.node.call("charge")
 
+    async def on_request(request) -> str:
+        return await charge()
+
     @bank.task("refund")
     async def refund() -> None:
         ledger.append("refund")
@@ -43,6 +46,7 @@ def order(pay, seconds, *, is_plain=True, cancels=False, **limits):
         first, second = world.spawn(2)
         first.node.add(Agent("shop")).task("buy", retries=0)(buy)
         second.node.add(bank)
+        second.node.on("charge")(on_request)
         world.run_for(2)
         task = world.run(first.node.submit("buy"))
         world.run_for(2)
@@ -60,7 +64,13 @@ def call_bank_in_thread():
     return shop.node.call("charge")
 
 
+async def request_charge(**options):
+    (bank,) = shop.node.agents("charge")
+    return await shop.node.request(bank.node.id, "charge", **options)
+
+
 WAYS = {
+    "request": lambda ctx: ctx.once("pay", request_charge),
     "call": lambda ctx: ctx.once("pay", shop.node.call, "charge"),
     "keyed": lambda ctx: ctx.once("pay", shop.node.call, "charge", key="order"),
     "helper": lambda ctx: ctx.once("pay", call_bank),
