@@ -204,7 +204,7 @@ class TaskCommand(OneTaskChange, frozen=True, tag="task-wish"):
             await task.cancel(self.by, force=self.force)
         else:
             await getattr(task, self.want)(self.by)
-        return _retried_fields(node, task) if self.want == "retry" else task_fields(node, task)
+        return task_fields(node, task)
 
 
 class TaskBatch(TaskChange, frozen=True, tag="task-batch"):
@@ -252,12 +252,12 @@ class TaskBatch(TaskChange, frozen=True, tag="task-batch"):
         async def outcome_of(id: str) -> dict[str, str]:
             try:
                 async with turns:
-                    changed = await make(self._change(id))
+                    await make(self._change(id))
             except (MeshError, ValueError) as failed:
                 # A failed task that cannot be retried any more still needs attention.
                 is_needless = isinstance(failed, TaskOver) and (self.want, failed.state) != ("retry", "failed")
                 return {"id": id, "outcome": "skipped" if is_needless else "failed", "text": str(failed)}
-            return {"id": id, "outcome": "done", "text": changed.get("warning", "")}
+            return {"id": id, "outcome": "done", "text": ""}
 
         return await asyncio.gather(*map(outcome_of, self.ids))
 
@@ -325,7 +325,7 @@ class TaskRetryFrom(OneTaskChange, frozen=True, tag="task-retry-from"):
     async def apply(self, tasks: Tasks, node: Members) -> Any:
         task = await find_task(tasks, self.id)
         await task.retry(self.by, from_step=self.step)
-        return _retried_fields(node, task)
+        return task_fields(node, task)
 
 
 class TaskWatch(ControlQuery, ControlStream, frozen=True, tag="task-watch"):
@@ -514,10 +514,6 @@ async def task_need(node: CoreNode, id: str, access: Access, *, is_prefix: bool 
 
 def _is_held(status: Status) -> bool:
     return status.is_restored or bool(status.call_records.hold)
-
-
-def _retried_fields(node: Members, task: TaskHandle) -> dict[str, Any]:
-    return {**task_fields(node, task), "warning": task.known.call_records.retry_warning()}
 
 
 def task_fields(node: Members, task: TaskHandle) -> dict[str, Any]:

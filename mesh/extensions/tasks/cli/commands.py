@@ -433,8 +433,6 @@ def retry(ids: tuple[str, ...], from_step: str | None, by: str, target: Target, 
             found = _ask(client, "task-wish", id=id, want="retry", by=by)
         else:
             found = _ask(client, "task-retry-from", id=id, step=from_step, by=by)
-    if warning := found.pop("warning", ""):
-        complain(warning)
     target.out.value(found, "it will be retried")
     return 0
 

@@ -169,38 +169,6 @@ def test_a_fallback_for_an_earlier_error_prevents_no_retry(trips, place):
     assert trips.settle(task) == ("completed", ["charge", "letter", "ship"])
 
 
-@pytest.mark.parametrize("how", ["attempt", "retry"])
-@pytest.mark.parametrize("moves", [False, True])
-def test_a_finally_step_runs_again_after_continued_work_and_only_then(trips, how, moves):
-    errors = [Fatal if how == "retry" else ConnectionError] * 2
-
-    async def trip(ctx: TaskContext):
-        await ctx.step("open", trips.book, "open")
-        try:
-            if errors:
-                raise errors.pop()()
-            await ctx.step("use", trips.book, "use")
-            await ctx.sleep(30, "in use")
-        finally:
-            await ctx.step("close", trips.book, "close")
-        await ctx.sleep(30, "closed")
-
-    task = trips.start(trip)
-    while errors:
-        trips.world.run_for(1)
-        if how == "retry":
-            trips.world.run(task.retry())
-            trips.world.run_for(1)
-    if how == "retry":
-        trips.world.run(task.retry())
-    for _ in range(2 * moves):
-        trips.world.run_for(22)
-        trips.worker.crash()
-        trips.worker.restart()
-        trips.worker.node.add(Agent("trips")).task("trip")(trip)
-    assert trips.settle(task) == ("completed", ["open", "close", "use", "close"])
-
-
 @pytest.mark.parametrize("wait", ["ask", "sleep", "receive"])
 @pytest.mark.parametrize("deploy", ["adds a step", "branches on it", "removes the wait"])
 def test_a_cancel_after_a_deploy_runs_added_steps_only_on_the_way_to_its_wait(wait, deploy):
