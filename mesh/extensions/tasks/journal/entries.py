@@ -248,6 +248,13 @@ class OnceStarted(TimedEntry, frozen=True, tag="once"):
     at_ms: int = 0
 
 
+class Reached(JournalEntry, frozen=True, tag="reached"):
+    """A request of the ``once`` ``name`` may be at work on these other ``nodes``. This replaces its last such entry."""
+
+    name: str
+    nodes: tuple[str, ...]
+
+
 class Asked(TimedEntry, frozen=True, tag="asked"):
     """The task waits for an answer."""
 

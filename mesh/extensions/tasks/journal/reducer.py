@@ -56,6 +56,7 @@ from gossamer.mesh.extensions.tasks.journal.entries import (
     Progress,
     Queued,
     QuotaBlockEnded,
+    Reached,
     Received,
     Receiving,
     Released,
@@ -246,6 +247,8 @@ def _apply(status: Status, entry: JournalEntry | None) -> None:
         case UndoRecorded():
             status.undos.add(entry)
             _settle(status, entry.operation, entry)
+        case Reached():
+            status.undos.note_reached(entry)
         case KeyAwaited():
             status.submission.key_obstacle = entry.obstacle
         case KeySettled():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from gossamer.mesh.extensions.tasks.journal.entries import UndoEnded, UndoRecorded
+from gossamer.mesh.extensions.tasks.journal.entries import Reached, UndoEnded, UndoRecorded
 
 
 @dataclass(slots=True)
@@ -16,11 +16,18 @@ class UndoRecords:
     pending: list[UndoRecorded] = field(default_factory=list)  # a stack of those that are neither ended nor discarded
     started: str = ""  # the last one whose task may exist
     ends: dict[str, UndoEnded] = field(default_factory=dict)
+    reached: dict[str, tuple[str, ...]] = field(default_factory=dict)  # by ``once``, the nodes that the undos wait for
 
     def add(self, entry: UndoRecorded) -> None:
         self.recorded[entry.id] = entry
         self.calls.add((entry.operation, entry.fingerprint))
         self.pending.append(entry)
+
+    def note_reached(self, entry: Reached) -> None:
+        if entry.nodes:
+            self.reached[entry.name] = entry.nodes
+        else:
+            self.reached.pop(entry.name, None)
 
     def is_next(self, id: str) -> bool:
         return bool(self.pending) and self.pending[-1].id == id
