@@ -57,7 +57,7 @@ class Ownership:
         self.threads: dict[object, asyncio.Future[Any]] = {}  # that still run, by the ``name`` of ``hold_slot``
         self.onces: dict[str, asyncio.Task[None]] = {}  # the functions of those that run, whether awaited or not
         self.has_cut_onces = False
-        self.awaits_threads = False  # before a move, since one runs under a lock that the next owner would release
+        self.awaits_threads = False  # before a move or a retry, since one runs under a lock that these would take over
         self.once_results: list[StepCompleted] = []  # those that a majority may lack
         self.late_results: list[StepCompleted] = []  # those that this journal can no longer take
         self.is_regaining_locks = False  # from the takeover of a lock's holder until its first new work under that lock

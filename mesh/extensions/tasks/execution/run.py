@@ -367,7 +367,7 @@ class TaskRun:
         is_complete = isinstance(end, Ended) and end.state == "completed"
         if is_complete and not status.task.role:
             return end
-        awaits_threads = status.is_in_saga if isinstance(end, Ended) else own.awaits_threads
+        awaits_threads = own.awaits_threads or (isinstance(end, Ended) and status.is_in_saga)
 
         def is_over() -> bool:
             has_work = own.onces or (awaits_threads and own.threads)

@@ -38,8 +38,8 @@ def refusal_of(status: Status, command: Command) -> MeshError | None:
             return TaskOver(status.id, status.state, "retry", is_undone=True)
         case Resolved() | Requested(do="retry") if status.state == "failed" and not status.is_finished:
             return UsageError(
-                f"a `once` of the failed task {status.id} still runs; nothing changed. Try again when it has ended, or "
-                f"cut it short with `gossamer task cancel {status.id} --force`"
+                f"a `once` or a thread of the failed task {status.id} still runs; nothing changed. Try again when it "
+                f"has ended, or cut it short with `gossamer task cancel {status.id} --force`"
             )
         case Resolved(name=name):
             return _resolve_refusal(status, name)
