@@ -39,9 +39,9 @@ def release_by(attempt: RunningAttempt, handlers: Sequence[str]) -> Release | No
     if not given:
         return None
     for name, outcome in attempt.status.outcomes.items():
-        if isinstance(outcome.entry, StepCompleted) and name not in handlers:
-            if handler := given.get(bytes(outcome.entry.stored)):
-                return Release(name, handler)
+        entry = outcome.entry
+        if isinstance(entry, StepCompleted) and name not in handlers and (handler := given.get(bytes(entry.stored))):
+            return Release(name, handler)
     return None
 
 

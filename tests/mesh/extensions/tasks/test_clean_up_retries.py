@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 
-from gossamer import Agent, Fatal, TaskContext, TaskFailed, TaskOver, UsageError
+from gossamer import TaskContext, TaskFailed, TaskOver, UsageError
 from gossamer.sim import World
 from tests.mesh.extensions.tasks.support import start, submit
 from tests.mesh.extensions.tasks.test_undo import Trips
