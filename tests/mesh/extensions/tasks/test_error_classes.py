@@ -16,6 +16,7 @@ FILES = {
     "bank/base.py": "class BankError(OSError): pass",
     "bank/cards.py": "from bank import base\nclass Blocked(base.BankError): pass",
     "cloud/api/errors.py": "class Throttled(RuntimeError): pass",  # in namespace packages
+    "legacy.py": "class Refused(IOError): pass\nclass Busy(Refused): pass",  # as in requests
     "sealed.py": "class Closed(ValueError): pass",  # shipped without its source
 }
 CLASSES = [
@@ -23,7 +24,10 @@ CLASSES = [
     "till:Card.Expired",
     "bank.cards:Blocked",
     "cloud.api.errors:Throttled",
+    "legacy:Busy",
     "sealed:Closed",
+    "httpx:ConnectError",  # its class statement is in another module
+    "anyio:BrokenResourceError",  # its package loads it on first use
     "sqlite3:IntegrityError",
     "csv:Error",
     "gossamer:MeshUnreachable",
@@ -51,12 +55,22 @@ def write(folder: Path, files: dict[str, str]) -> None:
         (folder / name).write_text(source)
 
 
+def record_and_replay(folder: Path, classes: list[str]) -> None:
+    records = subprocess.check_output([sys.executable, "-c", RECORD, *classes], cwd=folder)
+    subprocess.run([sys.executable, "-c", REPLAY, *classes], cwd=folder, input=records, check=True)
+
+
 def test_an_error_has_its_class_in_a_process_that_has_not_imported_it(tmp_path: Path) -> None:
     write(tmp_path, FILES)
     py_compile.compile(str(tmp_path / "sealed.py"), str(tmp_path / "sealed.pyc"))
     (tmp_path / "sealed.py").unlink()
-    records = subprocess.check_output([sys.executable, "-c", RECORD, *CLASSES], cwd=tmp_path)
-    subprocess.run([sys.executable, "-c", REPLAY, *CLASSES], cwd=tmp_path, input=records, check=True)
+    record_and_replay(tmp_path, CLASSES)
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="needs the syntax for type parameters")
+def test_a_generic_error_has_its_class_in_a_process_that_has_not_imported_it(tmp_path: Path) -> None:
+    write(tmp_path, {"orders.py": "class Rejected[T](Exception): pass"})
+    record_and_replay(tmp_path, ["orders:Rejected"])
 
 
 @pytest.mark.parametrize(
