@@ -407,9 +407,6 @@ class TaskRun:
             written = self._journal.write(entry, decision=True)
         await self._wait_for_keepers(written)
         if isinstance(entry, Ended):
-            if entry.state == "completed" and self._is_cancel_requested and self.status.has_undos:
-                text = "the task %s has completed in spite of a cancel by %.200r, so its undos are discarded"
-                log.warning(text, self.status.id, self.status.request.by)
             if not was_over:
                 self.metrics.ends[entry.state] += 1
                 audit_end(AuditExtension.of(self._context.node), self.status, entry)
