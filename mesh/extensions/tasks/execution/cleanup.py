@@ -9,17 +9,19 @@ from __future__ import annotations
 import asyncio
 import weakref
 from contextvars import ContextVar
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 from gossamer.mesh.base.loggers import escaping_logger
-from gossamer.mesh.extensions.tasks.execution.attempt_parts import AttemptCalls, AttemptEnd, Phase, StateRecorder
+from gossamer.mesh.extensions.tasks.execution.attempt_parts import Phase
 from gossamer.mesh.extensions.tasks.execution.cleanup_replay import CleanupReplay
-from gossamer.mesh.extensions.tasks.execution.ownership import ONCE_S, Ownership
-from gossamer.mesh.extensions.tasks.execution.replay import Interruption, Operation
-from gossamer.mesh.extensions.tasks.execution.scheduler import Scheduler
+from gossamer.mesh.extensions.tasks.execution.ownership import ONCE_S
+from gossamer.mesh.extensions.tasks.execution.replay import Operation
 from gossamer.mesh.extensions.tasks.execution.time_limits import TimeLimits
 from gossamer.mesh.extensions.tasks.journal.operation_names import shown_names
 from gossamer.mesh.extensions.tasks.journal.status import Outcome, Status
+
+if TYPE_CHECKING:
+    from gossamer.mesh.extensions.tasks.execution.attempt import RunningAttempt
 
 CLEANUP_S = 10.0  # for a clean-up outside of its calls, and for a ``once`` that is open when the function ends
 CLEANUP_MAX_S = 3600.0  # for a whole clean-up
@@ -31,32 +33,12 @@ BEGAN_AFTER: ContextVar[Cleanup | None] = ContextVar("gossamer.cleanup", default
 log = escaping_logger("gossamer.tasks")
 
 
-class Interruptible(Protocol):
-    """The attributes of ``RunningAttempt`` that a clean-up uses. They are documented there."""
-
-    own: Ownership
-    main: asyncio.Task[Any] | None
-    is_plain: bool
-    phase: Phase
-    why: Interruption | None
-    branches: dict[Operation, asyncio.Task[Any]]
-    scheduler: Scheduler
-    state: StateRecorder
-    end: AttemptEnd
-
-    @property
-    def calls(self) -> AttemptCalls: ...
-    def interrupt(self, why: Interruption, *, is_forced: bool = False) -> None: ...
-    def report_cancel(self) -> None: ...
-    def give_up(self) -> None: ...
-
-
 class Cleanup:
     """The clean-up of one attempt. If that takes a second attempt, ``first`` is the clean-up of the first."""
 
-    def __init__(self, attempt: Interruptible, first: Cleanup | None) -> None:
+    def __init__(self, attempt: RunningAttempt, first: Cleanup | None) -> None:
         # A cycle of references would keep each attempt in memory until the garbage collector runs.
-        self._attempt: Interruptible = weakref.proxy(attempt)
+        self._attempt: RunningAttempt = weakref.proxy(attempt)
         self._own = attempt.own
         self._loop = asyncio.get_running_loop()
         self.replay: CleanupReplay = CleanupReplay(self._status, self._loop.time(), first.replay if first else None)
