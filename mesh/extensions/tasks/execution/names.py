@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from functools import lru_cache
 from hashlib import blake2b
 from types import CodeType, FrameType
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from gossamer.mesh.base.own_code import is_own_code
 from gossamer.mesh.extensions.tasks.execution.replay import Operation
@@ -69,10 +69,9 @@ def _call_digests(function: CodeType) -> tuple[dict[int, bytes], frozenset[bytes
     spans = [((line or 0, column or 0), (last or 0, end or 0)) for line, last, column, end in function.co_positions()]
     instructions = list(dis.get_instructions(function))
     words = sorted(
-        (spans[instruction.offset // 2], ascii(instruction.argval))
+        (spans[instruction.offset // 2], ascii(word))
         for instruction in instructions
-        if isinstance(instruction.argval, str)
-        or (instruction.opname in NUMBER_LOADS and isinstance(instruction.argval, int | float))
+        for word in _words_of(instruction, with_numbers=True)
     )
     equal_calls = defaultdict(list)
     for first, last in sorted({spans[call.offset // 2] for call in instructions if call.opname in CALLS}):
@@ -84,6 +83,16 @@ def _call_digests(function: CodeType) -> tuple[dict[int, bytes], frozenset[bytes
         for rank, span in enumerate(equal)
     }
     return {2 * at: digests[span] for at, span in enumerate(spans) if span in digests}, frozenset(digests.values())
+
+
+def _words_of(instruction: dis.Instruction, *, with_numbers: bool = False) -> tuple[Any, ...]:
+    """Return the names and constants that ``instruction`` has from the source."""
+    value = instruction.argval
+    is_number = instruction.opname in NUMBER_LOADS and isinstance(value, int | float)
+    if isinstance(value, str) or (with_numbers and is_number):
+        return (value,)
+    # Since Python 3.13, one instruction can name two variables.
+    return value if instruction.opcode in dis.haslocal else ()
 
 
 def _is_similar(recorded_ms: int, duration_ms: int) -> bool:
@@ -406,14 +415,11 @@ def site_of(frame: FrameType | None) -> SampleSite:
 
 @lru_cache(256)
 def _line_digests(function: CodeType) -> dict[int | None, bytes]:
-    words: dict[int | None, set[str]] = defaultdict(set)
+    words: dict[int | None, set[Any]] = defaultdict(set)
     for instruction in dis.get_instructions(function):
         line = instruction.positions.lineno if instruction.positions else None
-        if isinstance(instruction.argval, str):
-            words[line].add(instruction.argval)
-        elif instruction.opcode in dis.haslocal and isinstance(instruction.argval, tuple):
-            # Since Python 3.13, one instruction can name two variables.
-            words[line].update(instruction.argval)
+        for word in _words_of(instruction):
+            words[line].add(word)
     encoded = {line: ascii(sorted(found)).encode() for line, found in words.items()}
     return {line: blake2b(text, digest_size=DIGEST_BYTES).digest() for line, text in encoded.items()}
 

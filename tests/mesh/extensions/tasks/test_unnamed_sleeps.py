@@ -103,6 +103,14 @@ def test_a_deploy_leaves_the_other_sleeps_alone(before, after, seconds: int) -> 
     assert duration_of(before, after, restart_s=13) == pytest.approx(seconds, abs=1)
 
 
+def test_a_sleep_is_distinguished_from_an_added_one_by_its_variables() -> None:
+    # Since Python 3.13, one instruction loads both factors.
+    variables = "brief, days, unit = 0.01, 40, 1 + jitter()"
+    before = [variables, "await ctx.sleep(days * unit)"]
+    after = [variables, "await ctx.sleep(brief * unit)", "await ctx.sleep(days * unit)"]
+    assert duration_of(before, after, restart_s=13) == pytest.approx(40, abs=1)
+
+
 def test_a_sleep_does_not_inherit_the_time_of_one_that_the_replay_skips() -> None:
     lines = [f"if jitter() < 0.003: {SLEEP}", FIXED]
     assert duration_of(lines, lines, restart_s=5) == pytest.approx(8 + 12, abs=1)
