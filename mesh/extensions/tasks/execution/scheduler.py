@@ -15,6 +15,7 @@ from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
 from contextvars import Context, copy_context
+from functools import partial
 from itertools import count
 from math import inf, isfinite
 from typing import Any, Protocol
@@ -46,7 +47,7 @@ class Observer(Protocol):
 
 
 class LoopHooks:
-    """The wrappers of one loop. ``is_installed`` is false if the loop takes no attributes."""
+    """The wrappers of one loop. They are set as its attributes, which every subclass of ``AbstractEventLoop`` takes."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -55,7 +56,7 @@ class LoopHooks:
         self._loop_call_soon = loop.call_soon
         self._loop_create_task = loop.create_task
         self._watchers = 0
-        self.is_installed = hasattr(loop, "__dict__")
+        self._set = partial(setattr, loop)
         self._set(ATTRIBUTE, self)
         self._set("call_at", self._call_at)
         self._set("call_later", self._call_later)
@@ -65,11 +66,7 @@ class LoopHooks:
     @classmethod
     def of(cls, loop: asyncio.AbstractEventLoop) -> LoopHooks:
         """Return the hooks of ``loop``. They are installed when it runs its first task."""
-        return getattr(loop, "__dict__", {}).get(ATTRIBUTE) or cls(loop)
-
-    def _set(self, name: str, value: object) -> None:
-        if self.is_installed:
-            setattr(self._loop, name, value)
+        return vars(loop).get(ATTRIBUTE) or cls(loop)
 
     def watch_callbacks(self) -> None:
         """Report callbacks until ``unwatch_callbacks``. They are too frequent to be wrapped all the time."""
@@ -159,7 +156,7 @@ class Scheduler:
     def _probe(self) -> None:
         self._busy_turns += 1
         try:
-            if self._busy_turns >= BUSY_TURNS_MAX or (self.hooks.is_installed and not self._is_active):
+            if self._busy_turns >= BUSY_TURNS_MAX or not self._is_active:
                 self._busy_turns = 0
                 # Only one is called, since it may wake the function.
                 self._waiting.popleft()()
@@ -267,9 +264,6 @@ class Scope:
 
     def next_timer(self) -> float:
         """Return the loop time at which the next timer fires by itself, or ``inf`` without one."""
-        if not self.scheduler.hooks.is_installed:
-            # An unseen timer may be due at any moment.
-            return 0.0
         return min((timer.when for timer in self.timers()), default=inf)
 
     def fire_early(self, timer: Timer) -> None:
