@@ -14,7 +14,6 @@ from uuid import UUID
 from msgspec.structs import replace
 
 from gossamer.mesh.base import durations
-from gossamer.mesh.base.loggers import escaping_logger
 from gossamer.mesh.core import function_threads as threads
 from gossamer.mesh.core.blocking import Blocking
 from gossamer.mesh.extensions.agents.task_function import BaseTaskContext
@@ -45,15 +44,11 @@ from gossamer.mesh.extensions.tasks.journal.submission import Submission, encode
 from gossamer.mesh.messaging.content.part import is_parts
 from gossamer.mesh.trust.principal import Principal
 
-STEPS_WARNED = 10_000  # a task with this number of operations gets the advice to use checkpoints
-
 T = TypeVar("T")
 Pending = Coroutine[Any, Any, Any]
 
 _LAST_UNDO: ContextVar[object] = ContextVar("gossamer.last_undo", default=None)
 """A token for the last call of ``undo`` in this branch, or in the one that has started it."""
-
-log = escaping_logger("gossamer.tasks")
 
 
 class ChildOptions(TypedDict, total=False):
@@ -679,8 +674,6 @@ class TaskContext(BaseTaskContext, Steps):
             )
         else:
             key = attempt.calls.names.use(name, STEP.get())
-        if len(attempt.calls.names) == STEPS_WARNED:
-            log.warning("the task %s has %d steps: save checkpoints to shorten its replay", self.id, STEPS_WARNED)
         with attempt.operation(key, is_cleanup=is_cleanup, handles_error=handles_error) as operation:
             operation.call = replace(call, handles_error=True) if call and operation.handles_error else call
             try:

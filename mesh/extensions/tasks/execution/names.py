@@ -137,9 +137,6 @@ class OperationNames:
         self._recorded_sleeps: RecordedSleeps | None = None  # built when it is first needed
         self._finished_sleeps: list[tuple[int, str]] | None = None  # the same; with the positions of their outcomes
 
-    def __len__(self) -> int:
-        return len(self._used)
-
     def use(self, name: str, parent: Operation | None, *, is_timer: bool = False) -> str:
         """Return the name under which a call of ``name`` is recorded.
 
