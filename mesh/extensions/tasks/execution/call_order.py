@@ -20,10 +20,11 @@ from functools import partial
 from heapq import heapify, heappop, heappush
 from itertools import count
 from math import inf
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
 from gossamer.mesh.base.loggers import escaping_logger
 from gossamer.mesh.extensions.tasks.execution.pace import TICKS_MAX, Pace, is_same_delay
+from gossamer.mesh.extensions.tasks.execution.replay import Operation
 from gossamer.mesh.extensions.tasks.execution.scheduler import Scheduler, Scope, Timer
 from gossamer.mesh.extensions.tasks.journal.entries import Called, Cancelled, Cleared, JournalEntry, Paced, TimersPassed
 from gossamer.mesh.extensions.tasks.journal.interface import TaskJournal
@@ -56,13 +57,6 @@ class HeldOutcome(NamedTuple):
     position: int
     number: int
     released: asyncio.Future[None]
-
-
-class OpenCall(Protocol):
-    """What the order needs of an ``Operation``."""
-
-    name: str
-    is_held_back: bool
 
 
 class ReplayDeadline:
@@ -111,7 +105,7 @@ class CallOrder:
         # Timers.
         self._is_advancing = False
         self._just_fired: dict[int, None] = {}  # the times of the recorded timers to which the function still reacts
-        self._cancelled_by: dict[OpenCall, tuple[int, ...]] = {}  # the same for calls that are slow to end
+        self._cancelled_by: dict[Operation, tuple[int, ...]] = {}  # the same for calls that are slow to end
         # The times of the timers that may end each branch.
         self._last_timers: BoundedDict[asyncio.Task[Any], list[int]] = BoundedDict(BRANCHES_MAX)
         # The delays of timers outside of calls, as in ``TimersPassed``. The next try of a step waits for them again.
@@ -121,7 +115,7 @@ class CallOrder:
         # This run.
         self._last_outcome = ""  # the operation whose outcome the function saw last
         self._last_outcome_at = self._loop.time() - self._age_ms() / 1000
-        self._open: dict[OpenCall, asyncio.Task[Any] | None] = {}  # each call with its branch
+        self._open: dict[Operation, asyncio.Task[Any] | None] = {}  # each call with its branch
         self._alone: Called | None = None  # the only open call, while it is not recorded
 
         # The recorded calls that this run has not repeated yet.
@@ -156,7 +150,7 @@ class CallOrder:
     def _age_ms(self) -> int:
         return self.scope.clock.read(self._loop.time())
 
-    def begin(self, operation: OpenCall, *, is_recorded: bool) -> None:
+    def begin(self, operation: Operation, *, is_recorded: bool) -> None:
         """Note that the function calls ``operation``. Without ``is_recorded`` nothing is written."""
         name = operation.name
         after_ms = self.since_outcome_ms()
@@ -194,14 +188,14 @@ class CallOrder:
         for entry in self.pace.entries():
             self._add(entry)
 
-    def end(self, operation: OpenCall) -> None:
+    def end(self, operation: Operation) -> None:
         """Note that the call is over, with or without an outcome."""
         self._open.pop(operation, None)
         self._cancelled_by.pop(operation, None)
         self.pace.end(operation.name, self._loop.time())
         self.advance()
 
-    def cancel(self, operation: OpenCall, at_ms: int) -> Cancelled:
+    def cancel(self, operation: Operation, at_ms: int) -> Cancelled:
         """Record the timers so far, and return the entry for a call that the function cancels now."""
         # With no other call open, no outcome can overtake the cancel on replay.
         after = None if self.has_one_call else self._last_outcome
@@ -210,7 +204,7 @@ class CallOrder:
         self._record_pace()
         return entry
 
-    def saw(self, operation: OpenCall) -> None:
+    def saw(self, operation: Operation) -> None:
         """Note that the function gets the outcome of ``operation``."""
         self._last_outcome = operation.name
         self._last_outcome_at = self._loop.time()

@@ -429,7 +429,7 @@ class TaskContext(BaseTaskContext, Steps):
                 round(duration * 1000), STEP.get(), site, attempt.status, attempt.calls.position.seen
             )
 
-        return self._operate(make_name, lambda operation: operations.sleep(attempt, operation, duration, site.place))
+        return self._operate(make_name, lambda operation: operations.sleep(attempt, operation, duration, site))
 
     @overload
     def ask(

@@ -30,20 +30,14 @@ SAMPLE = f"{TIMER}sample/"  # the prefix of a time or an id that the next checkp
 LASTING_SAMPLE = f"{TIMER}{NAMED}{SAMPLE}"  # of one that outlasts checkpoints
 
 
-class SleepPlace(NamedTuple):
-    """What the journal records about the call of a sleep without a name."""
-
-    line: str = ""  # "FUNCTION:LINE"
-    call: bytes = b""  # see ``_call_digests``
-
-
 class SleepSite(NamedTuple):
     """Where a sleep without a name is called. A replay finds the sleep by this if its duration varies.
 
     This distinguishes two sleeps of a function even if a replay skips one, as with a wait for a time that has passed.
     """
 
-    place: SleepPlace = SleepPlace()
+    line: str = ""  # "FUNCTION:LINE"
+    call: bytes = b""  # see ``_call_digests``
     calls: frozenset[bytes] = frozenset()  # all that its function has
 
     @classmethod
@@ -52,11 +46,11 @@ class SleepSite(NamedTuple):
         by_offset, calls = _call_digests(code)
         # The line counts from the start of the function, so that an edit above the function does not change it.
         line = f"{code.co_name}:{caller.f_lineno - code.co_firstlineno}"
-        return cls(SleepPlace(line, by_offset.get(caller.f_lasti, b"")), calls)
+        return cls(line, by_offset.get(caller.f_lasti, b""), calls)
 
     def has_begun(self, timer: TimerStarted) -> bool:
         """Return whether ``timer`` is from this call. Its line counts only if the function no longer has its call."""
-        return timer.call == self.place.call if timer.call in self.calls else timer.place == self.place.line
+        return timer.call == self.call if timer.call in self.calls else timer.place == self.line
 
 
 @lru_cache(256)

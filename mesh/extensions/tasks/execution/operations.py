@@ -12,7 +12,7 @@ from msgspec import Raw
 from msgspec.structs import replace
 
 from gossamer.mesh.extensions.tasks.execution.attempt import RunningAttempt
-from gossamer.mesh.extensions.tasks.execution.names import SleepPlace
+from gossamer.mesh.extensions.tasks.execution.names import SleepSite
 from gossamer.mesh.extensions.tasks.execution.outcomes import deliver
 from gossamer.mesh.extensions.tasks.execution.replay import Operation
 from gossamer.mesh.extensions.tasks.journal import values
@@ -205,7 +205,7 @@ async def _wait_for_answer(
     return outcome
 
 
-async def sleep(attempt: RunningAttempt, operation: Operation, seconds: float, place: SleepPlace) -> None:
+async def sleep(attempt: RunningAttempt, operation: Operation, seconds: float, site: SleepSite) -> None:
     """Sleep, for the rest of the time if it has begun before. In another try of its step it begins anew."""
     name = operation.name.removeprefix(TIMER)
     loop = asyncio.get_running_loop()
@@ -227,7 +227,7 @@ async def sleep(attempt: RunningAttempt, operation: Operation, seconds: float, p
             if seconds >= SLEEP_RECORDED_S:
                 duration_ms = round(seconds * 1000)
                 now_ms = await attempt.own.clock.now_ms()
-                timer = TimerStarted(name, now_ms + duration_ms, duration_ms, place.line, place.call)
+                timer = TimerStarted(name, now_ms + duration_ms, duration_ms, site.line, site.call)
                 await attempt.write(operation, timer)
             await attempt.wait(operation, lambda: False, ends - loop.time())
         # A short sleep need not wait for the keepers. But beside other calls it would overtake their writes, and in a

@@ -10,20 +10,16 @@ import re
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from hashlib import blake2b
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from gossamer.mesh.base.span_tree import STATE
+from gossamer.mesh.extensions.tasks.journal.interface import TaskJournal
 from gossamer.mesh.extensions.tasks.journal.status import Status
 from gossamer.mesh.messaging.content.spans import ACTIVE, Parent, Span, Spans, between_in, error_text
 
 _TASK_ID = re.compile("[0-9a-f]{20}")
 _TIME_DIGITS = 12  # the hex digits of a trace id that hold the time; the other 20 hold the id of the task
 _SPAN_DIGITS = 16
-
-
-class HasStatus(Protocol):
-    @property
-    def status(self) -> Status: ...
 
 
 class SpanPlace(NamedTuple):
@@ -83,7 +79,7 @@ def error_of(status: Status) -> str:
 
 
 @contextmanager
-def task_span(spans: Spans, journal: HasStatus) -> Iterator[None]:
+def task_span(spans: Spans, journal: TaskJournal) -> Iterator[None]:
     """Open the span for the work of one node on a task."""
     status = journal.status
     name = status.task.name
