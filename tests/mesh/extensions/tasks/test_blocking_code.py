@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
+from contextlib import suppress
 
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from gossamer import Agent, Node, TaskContext, TaskFailed, TookTooLong
-from gossamer.sim import World
+from gossamer.sim import NotReached, World
 from tests.mesh.extensions.tasks.support import SECRET, result_of, start, submit
 from tests.mesh.extensions.tasks.test_deterministic_replay import OneNode
 
@@ -87,6 +88,7 @@ def test_a_blocking_step_does_not_block_one_node_after_the_other(world: World) -
 @settings(max_examples=6, deadline=None)
 @given(st.sampled_from([1, 3]), st.sampled_from([0.0, 0.4, 3.0]), st.integers(0, 99))
 @example(1, 0.4, 0)
+@example(3, 0.0, 2)
 def test_a_task_that_kills_its_node_fails_alone(count: int, after_s: float, seed: int) -> None:
     def define(agent: Agent) -> None:
         @agent.task("order")
@@ -103,13 +105,15 @@ def test_a_task_that_kills_its_node_fails_alone(count: int, after_s: float, seed
     with World(seed) as world:
         nodes = start(world, count, define)
         others = [submit(world, nodes[0]) for _ in range(8)]
-        deadly = submit(world, nodes[0], "poison")
+        with suppress(NotReached):  # it may kill its submitter before that has heard from the keepers
+            submit(world, nodes[0], "poison")
         for _ in range(70):
             world.run_for(1.0)
             for node in nodes:
                 if not node.alive:
                     node.restart()
         assert [result_of(world, nodes[0], task) for task in others] == ["done"] * 8
+        (deadly,) = world.run(nodes[0].node.tasks(name="poison"))
         with pytest.raises(TaskFailed, match="3 nodes died"):
             result_of(world, nodes[0], deadly)
 
