@@ -493,7 +493,11 @@ class Leases:
             else:
                 hold.claim.release_after((verdict.next_ms - verdict.at_ms) / 1000 + REPLAY_S)
             hold.decided.set()
-        return self._with_choices(error, verdict, lost) if isinstance(verdict, Ended) else verdict
+        if not isinstance(verdict, Ended):
+            return verdict
+        # A retry would take the lease over, and work beside the thread that has outlived its block.
+        self._attempt.own.awaits_threads |= any(hold.work.is_running for hold in self._outlasting)
+        return self._with_choices(error, verdict, lost)
 
     def _with_choices(self, error: BaseException, end: Ended, lost: set[int]) -> Ended:
         """Add to the error how the task can continue after another holder, since a failed task keeps no lock."""

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from gossamer import Agent, Fatal, Node, TaskContext
+from gossamer import Agent, Fatal, Node, TaskContext, TaskFailed, UsageError
 from gossamer.blocking import BlockingTaskContext
 from gossamer.mesh.extensions.agents.control import Drain
 from gossamer.mesh.extensions.consensus.base.events import LeaseExpired
@@ -243,3 +243,41 @@ def test_a_step_that_asks_for_it_does_not_wait_for_itself(bank: Bank) -> None:
     bank.start(job)
     bank.world.run_for(10)
     assert bank.balance == 10
+
+
+@pytest.mark.parametrize("form", ["same step", "next step"])
+def test_a_retry_begins_nothing_beside_the_thread_of_the_failed_attempt(bank: Bank, form: str) -> None:
+    runs = []
+
+    def deposit() -> None:
+        runs.append(bank.balance)
+        if len(runs) == 1:
+            bank.deposit_in_thread()
+        else:
+            bank.balance += 100
+
+    async def job(ctx: TaskContext) -> None:
+        async with bank.account():
+            await ctx.step("prepare", int)  # with a result, the retry continues the block under its former lease
+            with suppress(TimeoutError if form == "next step" else ()):
+                await ctx.options(timeout=5, retries=0).step("deposit", deposit)
+            if form == "next step":
+                await ctx.options(retries=0).step("check", check)
+
+    def check() -> None:
+        if not is_repaired:
+            raise Fatal("no")
+        deposit()
+
+    is_repaired = False
+    task = bank.start(job, retries=0)
+    with pytest.raises(TaskFailed):
+        bank.do(task.result())
+    is_repaired = True
+    with suppress(UsageError):
+        bank.do(task.retry())
+    bank.world.run_for(2 * DEPOSIT_S)
+    if bank.do(task.refresh()).state == "failed":
+        bank.do(task.retry())
+    bank.do(task.result())
+    assert bank.balance == 110
