@@ -124,27 +124,15 @@ class TaskCall:
         result, task = await self._look_up()
         if not given.wait:
             question = given.question
-            if question is None and (question := await self._implied_question(task)) is None:
+            # That a later question was sent proves nothing, since a client repeats a call whose response is lost.
+            if question is None and len(task.unanswered) == 1 and task.unanswered[0].is_implied:
+                question = task.unanswered[0].name
+            if question is None:
                 unused = "The answer was not used: `question` is missing, and it may be for one that is no longer open"
                 return self._through_model(task.questions, unused) if task.questions else self._interrupted(unused)
             schema = next((each.schema for each in task.unanswered if each.name == question), None)
             await self.access.answer(self._id, with_integers(given.answer, schema), question)
         return await self._wait(result)
-
-    async def _implied_question(self, task: TaskInfo) -> str | None:
-        """The question that an answer without a name is for: the task's first one, while no other is open.
-
-        After that, it may be a late or repeated answer to an earlier question. That the next one was sent to the client
-        proves nothing, since a client repeats a call when it has lost the response.
-        """
-        if len(task.unanswered) != 1:
-            return None
-        name = task.unanswered[0].name
-        async with aclosing(self.access.events(self._id)) as events:
-            async for event in events:
-                if event.question is not None or event.state == "waiting_input":
-                    return name if event.text == name else None
-        return None
 
     async def resume(self, state: str, responses: Any, call: OpenCall) -> Result:
         """Continue a call that the client has repeated with a filled form."""

@@ -21,6 +21,7 @@ class Question(NamedTuple):
     """A task's question. ``data`` has its parts as ``Part``. ``schema`` is that of an answer, or None.
 
     ``refusals`` counts the answers that the task's own validators have refused, and ``refusal`` is the last reason.
+    ``is_implied``: an answer need not name it; see ``implied_question``.
     """
 
     name: str
@@ -29,12 +30,13 @@ class Question(NamedTuple):
     schema: Any
     refusals: int = 0
     refusal: str = ""
+    is_implied: bool = False
 
     @classmethod
     def read(cls, fields: dict[str, Any]) -> Question:
         """Read an item of ``unanswered_questions``."""
         data = with_parts(fields["data"], fields["is_parts"])
-        return cls(fields["name"], fields["text"], data, fields["schema"], fields["refusals"], fields["refusal"])
+        return cls(**{name: fields[name] for name in cls._fields} | {"data": data})
 
     @property
     def is_bare(self) -> bool:

@@ -20,7 +20,7 @@ from gossamer.mesh.core.extension import UNKNOWN_MEMBERS
 from gossamer.mesh.core.membership import Member
 from gossamer.mesh.core.node import CoreNode
 from gossamer.mesh.extensions.records.rights import WRITE_RECORDS
-from gossamer.mesh.extensions.tasks.api.handle import TaskHandle, signal_untyped
+from gossamer.mesh.extensions.tasks.api.handle import TaskHandle, implied_question, signal_untyped
 from gossamer.mesh.extensions.tasks.extension import TasksExtension
 from gossamer.mesh.extensions.tasks.journal.advice import advice_on
 from gossamer.mesh.extensions.tasks.journal.entries import Asked, StepFailed
@@ -271,9 +271,8 @@ class TaskAnswer(OneTaskChange, frozen=True, tag="task-answer"):
 
     async def apply(self, tasks: Tasks, node: Members) -> Any:
         task = await find_task(tasks, self.id)
-        question = task.question if self.question is None else self.question
-        await task.answer(self.value, self.by, question=question, strict=True)
-        return {**task_fields(node, task), "answered": question}
+        await task.answer(self.value, self.by, question=self.question, strict=True)
+        return {**task_fields(node, task), "answered": self.question or implied_question(task.known)}
 
 
 class TaskSignal(OneTaskChange, frozen=True, tag="task-signal"):
@@ -584,6 +583,7 @@ def unanswered_questions(status: Status) -> list[dict[str, Any]]:
     return [
         _question_fields(asked)
         | {"refusals": records.refused_answers.get(asked.name, 0), "refusal": records.refusals.get(asked.name, "")}
+        | {"is_implied": asked.name == implied_question(status)}
         for asked in (*own, *(question.asked for question in records.of_children.open.values()))
     ]
 

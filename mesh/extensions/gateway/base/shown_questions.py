@@ -8,23 +8,18 @@ from __future__ import annotations
 
 from contextlib import suppress
 from hashlib import blake2b
-from typing import TYPE_CHECKING
 
 from gossamer.mesh.base.errors import MeshError
-
-if TYPE_CHECKING:
-    from gossamer.mesh.extensions.tasks.api.handle import TaskHandle
+from gossamer.mesh.extensions.tasks.api.handle import TaskHandle, implied_question
 
 NOTED_MAX = 500  # questions of one task, which take half the space for notes; later ones count as shown
 
 
 def was_shown(task: TaskHandle, question: str) -> bool:
     """Whether the caller may have seen this question, or cannot mean another one."""
-    status = task.known
-    questions = [*status.question_records.own, *status.question_records.of_children]
-    # If the task and a child have both asked, this list does not show which question came first.
-    is_first = question == questions[0] and not (status.question_records.own and status.question_records.of_children)
-    return is_first or len(questions) > NOTED_MAX or _note_for(question) in task.notes
+    records = task.known.question_records
+    is_beyond_notes = len(records.own) + len(records.of_children) > NOTED_MAX
+    return question == implied_question(task.known) or is_beyond_notes or _note_for(question) in task.notes
 
 
 async def note_question(task: TaskHandle, question: str) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shlex
 import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -148,7 +149,11 @@ class TaskHandle(Generic[Result]):
     @property
     def state(self) -> State:
         """The state of the task, such as "pending", "processing", "waiting_input" or "completed"."""
-        return self._tasks.state_of(self.status)
+        status = self.status
+        if self._answered and self._read_question() is None:
+            # A program that answers in turn may wait for each further question by the state alone.
+            status.question_records.last_read = [asked.name for asked in status.asking]
+        return self._tasks.state_of(status)
 
     @property
     def progress(self) -> float:
@@ -555,21 +560,19 @@ class TaskHandle(Generic[Result]):
     async def answer(self, value: Any, by: str = "", *, question: str | None = None, strict: bool = False) -> None:
         """Answer ``question``. When this returns, the answer is accepted.
 
-        The default is the question that you have last read through this handle, and not answered through it. So a late
-        answer does not count for the next question. Without such a one, it is the first open question.
+        The default is the question that you have last read through this handle, and not answered through it. Without
+        such a one, it is the first that the task has ever asked. So a late or repeated answer approves no later one.
 
         ``strict``: also check the items of a plain list or dict, such as ``list[int]``. Use it for input from outside.
 
         Raises ``AlreadyAnswered``, ``NoQuorum`` or ``NotAsked``. The last one also covers a value of the wrong type,
-        and a question that has timed out.
+        a question that has timed out, and a later question that was neither read nor named.
         """
         check_faithful(value, "the answer")
         raw = encoded(value, "the answer")
-        read = next((name for name in self.known.question_records.last_read if name not in self._answered), None)
+        read = self._read_question()
         status = await self.refresh()
         question = (read or _default_question(status)) if question is None else _question_name(status, question)
-        if question is None:
-            raise NotAsked(self.id)
         answer = Answered(question, Raw(raw), self._by(by), self._tasks.new_id(), is_parts(value))
         asked = status.find_question(question)
         if asked is None:
@@ -603,6 +606,9 @@ class TaskHandle(Generic[Result]):
                     await self._read_until(
                         lambda: self.known.question_records.of_children.open.get(question) is not copy, for_end=False
                     )
+
+    def _read_question(self) -> str | None:
+        return next((name for name in self.known.question_records.last_read if name not in self._answered), None)
 
     async def signal(self, name: str, value: Any = None, by: str = "", *, key: str | None = None) -> None:
         """Send ``value`` to ``ctx.receive(name)`` in the task, whether that waits already or not.
@@ -712,12 +718,29 @@ def _question_name(status: Status, question: str) -> str:
     return question
 
 
-def _default_question(status: Status) -> str | None:
+def implied_question(status: Status) -> str | None:
+    """Return the only question that an answer fits if nothing shows which one its sender has seen: the task's first.
+
+    After that one, the answer may be late or repeated. Returns None if the task and a child have both asked, since
+    their order is not recorded.
+    """
+    records = status.question_records
+    return None if records.own and records.of_children else next(iter(records.own or records.of_children), None)
+
+
+def _default_question(status: Status) -> str:
     asked = status.next_question
-    if asked is not None:
-        return asked.name
-    # All are closed. With the last one, the refusal reports who has answered it, or that its time is over.
-    return next(reversed(status.question_records.own or status.question_records.of_children), None)
+    if asked is not None and asked.name != implied_question(status):
+        raise NotAsked(
+            status.id,
+            f"it names no question, and may be meant for another one. To answer {asked.text or asked.name!r:.200}, "
+            f"pass `question={asked.name!r}`, or in a shell `--question {shlex.quote(asked.name)}`",
+        )
+    # If all are closed, the refusal of the last one reports who has answered it, or that its time is over.
+    names = [*(status.question_records.own or status.question_records.of_children)]
+    if not names:
+        raise NotAsked(status.id)
+    return names[-1] if asked is None else asked.name
 
 
 async def _take_events(pending: list[TaskEvent], after: int, source: Source) -> list[TaskEvent]:

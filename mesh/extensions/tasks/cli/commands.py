@@ -276,7 +276,7 @@ def _watch(client: Any, out: Output, id: str, after: int) -> int:
 @task.command()
 @_id
 @value_parameters
-@click.option("--question", metavar="NAME", default=None, help="The question, if several are open. Default: the first.")
+@click.option("--question", metavar="NAME", default=None, help="The question. Default: the task's very first.")
 @_by
 @_target_options
 def answer(
@@ -286,8 +286,8 @@ def answer(
 
     An answer with fields can be given as approved=yes note="looks good".
 
-    Without a majority of the task's keepers it fails after 10 s. When you repeat it, name the question, so that you
-    cannot answer the next one.
+    Each question after a task's first needs --question, so that a repeated answer cannot count for it. Without a
+    majority of the task's keepers it fails after 10 s.
     """
     from gossamer.mesh.base.escaping import escape
     from gossamer.mesh.cli.input.spelling import choices
@@ -309,7 +309,7 @@ def answer(
             if expected.is_known:
                 misused.remedy += f"; the question accepts {accepted_answers(asked['schema'])}"
             raise
-        name = asked.get("name", question)  # the value was read for this question
+        name = question and asked.get("name", question)  # the value was read for this question
         try:
             found = _ask(client, "task-answer", id=shown["id"], value=reading.value, question=name, by=by)
         except Refused as refused:

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from gossamer import Agent, AlreadyAnswered, TaskContext
+from gossamer import Agent, AlreadyAnswered, NotAsked, TaskContext
 from gossamer.sim import World
 from tests.mesh.extensions.tasks.support import Shop, start, submit
 from tests.mesh.extensions.tasks.test_second_runs import Program
@@ -39,13 +39,26 @@ def test_a_late_answer_does_not_count_for_the_next_question(world: World, how: s
     assert program.result() == ["first", "second"]
 
 
-def test_after_its_own_answer_a_handle_answers_the_open_question(world: World) -> None:
+@pytest.mark.parametrize("how", ["question", "state"])
+def test_after_its_own_answer_a_handle_answers_the_question_that_it_waited_for(world: World, how: str) -> None:
     task = Program(world, close).task
-    world.run_until(lambda: task.question)
     for value in (1, 2):
+        world.run_until(lambda: task.question if how == "question" else task.state == "waiting_input")
         world.run(task.answer(value))
-        world.run_for(1.0)
     assert world.run(task.result()) == [1, 2]
+
+
+@pytest.mark.parametrize("is_same_handle", [False, True])
+def test_a_repeated_answer_does_not_count_for_a_question_that_was_not_read(world: World, is_same_handle: bool) -> None:
+    program = Program(world, close)
+    world.run_for(1.0)
+    world.run((first := program.task).answer("yes"))
+    world.run_for(1.0)
+    second = first if is_same_handle else program.task
+    with pytest.raises(NotAsked, match=r"question='delete\?'"):
+        world.run(second.answer("yes"))
+    world.run(second.answer("no", question="delete?"))
+    assert program.result() == ["yes", "no"]
 
 
 def test_a_provisional_result_comes_after_a_minute_and_a_firm_one_after_the_cut(world: World, caplog) -> None:

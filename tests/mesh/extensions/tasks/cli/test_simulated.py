@@ -23,7 +23,7 @@ from gossamer.sim import World
 from tests.mesh.extensions.tasks.support import start
 
 REQUESTS = Agents | Call | CallStream | control.TaskSubmit | control.TaskList
-COMMANDS = control.TaskResolve | control.TaskCommand | control.TaskBatch
+COMMANDS = control.TaskAnswer | control.TaskResolve | control.TaskCommand | control.TaskBatch
 RED = "\x1b[31m"
 
 
@@ -65,6 +65,10 @@ def define(agent: Agent) -> None:
         await ctx.undo("flight", "book")
         await ctx.undo(f"hotel {RED}", "stock")
         raise Fatal("card declined")
+
+    @agent.task("close")
+    async def close(ctx: TaskContext) -> list[bool]:
+        return [await ctx.ask("remind", returns=bool), await ctx.ask("delete", returns=bool)]
 
     @agent.task("leaf")
     async def leaf() -> None: ...
@@ -223,3 +227,12 @@ def test_many_tasks_are_retried_from_a_step(typed: Any, world: World) -> None:
     assert typed("task retry --name stock --from-step read --yes").out == "2 tasks retried\n"
     world.run_for(1)
     assert [typed(f"task show {id} --json")["result"] for id in ids] == [2, 2]
+
+
+def test_a_repeated_answer_does_not_approve_the_next_question(typed: Any) -> None:
+    id = typed("task submit close --json")["id"]
+    assert typed(f"task answer {id} true").code == 0
+    repeated = typed(f"task answer {id} true")
+    assert repeated.code == 1 and "--question delete" in " ".join(repeated.err.split())
+    assert typed(f"task answer {id} false --question delete").code == 0
+    assert typed(f"task show {id} --json")["result"] == [True, False]
