@@ -30,6 +30,7 @@ from gossamer.mesh.core.runtime import Runtime
 from gossamer.mesh.core.search import Search
 from gossamer.mesh.messaging.calls.hooks import OWN
 from gossamer.mesh.messaging.content.handler import RequestHandler
+from gossamer.mesh.messaging.content.handler_tasks import TaskWork
 from gossamer.mesh.messaging.content.spans import Spans, is_in_span, outside_spans
 from gossamer.mesh.protocol.facts import Fact
 from gossamer.mesh.protocol.joining import CATCH_UP_S as CATCH_UP_S
@@ -202,8 +203,8 @@ class Context:
     Internal: ``accept_clients``, ``began``, ``dangers``, ``disk``, ``extension``, ``has_space``, ``heartbeat_clock``,
     ``hint``, ``identity``, ``is_congested``, ``is_linked``, ``is_partial``, ``joining``, ``joins``, ``left_behind``,
     ``listen``, ``members``, ``mesh``, ``namespace``, ``private``, ``progress``, ``renew_space``,
-    ``reports``, ``require_current``, ``rights``, ``root``, ``search``, ``send``, ``skipped_s``, ``spans``, ``title``,
-    ``uptime_ms``, ``wait_for``, ``within``.
+    ``reports``, ``require_current``, ``rights``, ``root``, ``search``, ``send``, ``skipped_s``, ``spans``,
+    ``task_work``, ``title``, ``uptime_ms``, ``wait_for``, ``within``.
     """
 
     namespace: str | None = None  # the private one that it serves: see ``mesh/extensions/namespaces/context.py``
@@ -360,6 +361,11 @@ class Context:
     def extend_handler(self, until: float) -> None:
         """Move the time limit of the request handler that calls this to the event loop time ``until``."""
         self._runtime.delivery.tasks.extend(until)
+
+    @property
+    def task_work(self) -> TaskWork:
+        """The work on this node for the requests of tasks. Add to it what outlives a handler."""
+        return self._runtime.delivery.tasks.task_work
 
     def request(self, to: NodeId, name: str, body: Any = None, *, timeout: float | None) -> Coroutine[Any, Any, Any]:
         """Send a request to the handler that a member has passed to ``serve``. Raises what ``node.request`` raises."""

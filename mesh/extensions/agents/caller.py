@@ -26,11 +26,10 @@ from gossamer.mesh.base.errors import (
     RequestTimeout,
     UnknownMember,
 )
-from gossamer.mesh.base.retry_hints import LATE, hint_of, is_fatal, rate_limit_s
+from gossamer.mesh.base.retry_hints import is_fatal, rate_limit_s
 from gossamer.mesh.base.type_variables import Result
 from gossamer.mesh.core.extension import CATCH_UP_S, JOIN_S, Context
 from gossamer.mesh.extensions.agents.breakers import Breakers
-from gossamer.mesh.extensions.agents.call_ends import CallEnds
 from gossamer.mesh.extensions.agents.conversation import Conversation
 from gossamer.mesh.extensions.agents.directory import Directory, Offer
 from gossamer.mesh.extensions.agents.errors import NoProvider, ProvidersBusy, RetryAfter
@@ -183,9 +182,8 @@ class _Attempts:
 class Caller:
     """Sends the calls of one node. ``provider_choice`` scores the providers by the results of these calls."""
 
-    def __init__(self, context: Context, directory: Directory, metrics: AgentMetrics, ends: CallEnds) -> None:
+    def __init__(self, context: Context, directory: Directory, metrics: AgentMetrics) -> None:
         self._metrics = metrics
-        self._ends = ends
         self._context, self._node, self._directory = context, context.node, directory
         self._rng, self._clock = context.rng("agents"), context.clock
         self.balancer = LoadBalancer[Key](context.config.score_weights)
@@ -250,14 +248,10 @@ class Caller:
                     answer = msgspec.structs.replace(answer, value=_received(transfer, offer))
             except (MeshError, msgspec.ValidationError) as failed:
                 self._record_end(offer, started_ns, failed)
-                if isinstance(failed, AnswerLost | RequestTimeout) or hint_of(failed) == LATE:
-                    self._ends.follow(node, transfer.id)
                 self._check_retry(offer, tries, failed, retries)
                 self._allow_wait(selector, offer, tries, failed, deadline)
-            except BaseException as error:
+            except BaseException:
                 self._record_end(offer, started_ns, None)
-                if isinstance(error, asyncio.CancelledError):
-                    self._ends.follow(node, transfer.id)
                 if selector.conversation is not None:
                     selector.conversation.interrupted = True
                 raise

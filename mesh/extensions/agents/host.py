@@ -56,7 +56,7 @@ class Host:
         self._task_runner, self._metrics = tasks, metrics
         self.directory = Directory(context)
         self.calls = OpenCalls(context)
-        self.caller = Caller(context, self.directory, metrics, self.calls.ends)
+        self.caller = Caller(context, self.directory, metrics)
         self.folder_version = ""
         self.is_outdated = False
         self.runners: dict[Agent, Runner] = {}

@@ -8,7 +8,6 @@ from typing import Any
 
 from gossamer.mesh.base.errors import MeshError
 from gossamer.mesh.core.extension import Context
-from gossamer.mesh.extensions.agents.call_ends import CallEnds
 from gossamer.mesh.extensions.agents.wire import STOPPING
 from gossamer.mesh.messaging.content.received import Request, at_work
 from gossamer.transport.identity import NodeId
@@ -24,7 +23,6 @@ class OpenCalls:
         self._callers: dict[NodeId, None] = {}
         self._running: dict[asyncio.Task[Any], None] = {}
         self._is_closed = False
-        self.ends = CallEnds(context)
         context.serve(STOPPING, self._on_stopping)
 
     def refuses(self, sender: NodeId) -> bool:

@@ -256,19 +256,22 @@ class Runner:
         error: BaseException | None = None
         value = None
         pause_s = None
+
+        def on_thread(ended: asyncio.Future[None]) -> None:
+            thread_ends.append(ended)
+            self._context.task_work.add(request.context.task, ended)
+
         try:
             try:
                 ask, call, given = await self._read(function, request)
             except ArgumentsRefused as wrong:
                 error = wrong
                 return Declined(self._invalid(wrong))
-            if ask.is_in_step:
-                self._calls.ends.begin(request.sender, ask.transfer)
             if ask.is_in_job:
                 self.jobs.begin_call(Job(request.sender, function.name))
             if ask.job:
                 self._running_jobs[request.sender, ask.job] += 1
-            result = await threads.call(function.call, (), given, thread_ends.append)
+            result = await threads.call(function.call, (), given, on_thread)
             value, is_parts = marked(within_limit(result, "the result"))
             if self._guard is not None:
                 self._require_inside(self.agent.namespace, request.sender)
@@ -302,9 +305,9 @@ class Runner:
                 self._report(function, request, began, ask, value, error)
             del error  # its traceback refers to this frame
             if thread_ends and not thread_ends[0].done():  # the caller gave up, and the thread still uses the slot
-                thread_ends[0].add_done_callback(lambda _: self._end(function, request.sender, ask))
+                thread_ends[0].add_done_callback(lambda _: self.release(function.name))
             else:
-                self._end(function, request.sender, ask)
+                self.release(function.name)
 
     async def _stream(
         self, function: Function, metrics: CallMetrics, request: Request[Any]
@@ -400,11 +403,6 @@ class Runner:
         HOLDER.set(None)  # a task on this node may be the caller
         CURRENT_TRY.set(None)
         self.occupy(function.name)
-
-    def _end(self, function: Function, sender: NodeId, ask: Ask | None) -> None:
-        if ask is not None:
-            self._calls.ends.end(sender, ask.transfer)
-        self.release(function.name)
 
     def _end_job_call(self, job: tuple[NodeId, int]) -> None:
         self._running_jobs[job] -= 1

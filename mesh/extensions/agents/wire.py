@@ -7,7 +7,6 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
-CALL_END = "mesh/call-end"  # a request to a provider, which answers when the function of a call has ended
 DRAIN = "mesh/drain"  # a request to a node: True lets its agents finish their calls, False lets them take calls again
 LOAD = "mesh/load"  # a request to a node: the running calls and free slots of each function of its agents
 STOPPING = "mesh/stopping"  # a request to a caller, which answers once it knows that the sender is stopping

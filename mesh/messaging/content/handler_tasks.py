@@ -78,6 +78,24 @@ class HandlerTask:
         self.spawned.cancel()
 
 
+class TaskWork:
+    """The handlers and threads that work on the requests of durable tasks, whose undos have to wait for them."""
+
+    def __init__(self) -> None:
+        self._running: dict[asyncio.Future[Any], str] = {}
+
+    def add(self, task_id: str, ended: asyncio.Future[Any]) -> None:
+        """Count work for that task until ``ended``. The id is "" for a request that no task follows."""
+        if task_id and ended not in self._running:
+            self._running[ended] = task_id
+            ended.add_done_callback(self._running.pop)
+
+    async def wait(self, task_id: str) -> None:
+        """Return when the work that runs for the task now has ended."""
+        if running := [ended for ended, served in self._running.items() if served == task_id]:
+            await asyncio.wait(running)
+
+
 class HandlerTasks:
     """The tasks in which one node runs its handlers of messages, requests and streams.
 
@@ -94,6 +112,7 @@ class HandlerTasks:
         self._spawn = getattr(env, "spawn_handler", env.spawn)
         self._node_variables = copy_context()
         self._started: dict[asyncio.Task[Any] | None, HandlerTask] = {}
+        self.task_work = TaskWork()
 
     def spawn(
         self,
@@ -153,6 +172,7 @@ class HandlerTasks:
         current = self._started[asyncio.current_task()]
         token = handling.set(received)
         at_work.set(current.task)
+        self.task_work.add(received.context.task, current.task)
         has_own_timeout = False
         try:
             async with self._timeout(None if limit_s == inf else limit_s) as current.limit:

@@ -5,6 +5,7 @@
     by      keys of the nodes on whose behalf the sender acts, the first one first
     key     idempotency key
     scope   the ``KeyScope`` of that key
+    task    the id of a durable task that may ask when the handler has ended; it is not inherited
     via     the brokers and meshes that a bridged message has passed; messages that it causes do not inherit it
     sent    the ``Envelope`` of a message; it is not inherited either
 
@@ -114,7 +115,7 @@ class KeyScope(NamedTuple):
 class Context:
     """The immutable metadata that is sent with a body, such as its trace.
 
-    Internal: ``scope``.
+    Internal: ``scope``, ``task``.
     """
 
     trace: Trace | None = None
@@ -125,6 +126,7 @@ class Context:
     via: str = ""
     envelope: Envelope | None = field(default=None, compare=False)
     scope: KeyScope | None = None
+    task: str = ""
 
     @property
     def about(self) -> bytes:
@@ -141,6 +143,8 @@ class Context:
             fields["key"] = self.key
         if self.scope is not None:
             fields["scope"] = self.scope
+        if self.task:
+            fields["task"] = self.task
         if self.via:
             fields["via"] = self.via
         if (envelope := self.envelope) is not None:
@@ -221,6 +225,7 @@ def read_about(about: bytes) -> Context:
         by = _by.decode(fields.pop("by")) if "by" in fields else []
         key = _key.decode(fields.pop("key")) if "key" in fields else ""
         scope = _scope.decode(fields.pop("scope")) if "scope" in fields else None
+        task = _key.decode(fields.pop("task")) if "task" in fields else ""
         via = _via.decode(fields.pop("via")) if "via" in fields else ""
         envelope = _envelope.decode(fields.pop("sent")) if "sent" in fields else None
     except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError, ValueError) as error:
@@ -230,7 +235,7 @@ def read_about(about: bytes) -> Context:
         raise ValueRefused(f"unknown entries in a message's metadata may have at most {MORE_BYTES_MAX} bytes")
     if by:
         scope = None  # a handler has none of its own, but on a node of 0.8 it passes on that of its caller
-    return Context(trace, tuple(map(NodeId, by)), key, more, is_recorded, via, envelope, scope)
+    return Context(trace, tuple(map(NodeId, by)), key, more, is_recorded, via, envelope, scope, task)
 
 
 class _OnlyEnvelope(msgspec.Struct):

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Any, Generic, Literal, TypeVar
+from typing import Any, Generic, Literal, TypeAlias, TypeVar
 
 from gossamer.mesh.base.own_loop import running_task
 from gossamer.mesh.messaging.content.metadata import NOTHING, Context, Envelope, KeyScope, Trace, WithMetadata
@@ -92,6 +94,10 @@ at_work: ContextVar[asyncio.Task[Any] | None] = ContextVar("gossamer.at_work", d
 
 key_scope: ContextVar[KeyScope | None] = ContextVar("gossamer.key_scope", default=None)
 """The task or client for which the running code makes its calls."""
+
+Follower: TypeAlias = Callable[[NodeId, Context], AbstractAsyncContextManager[Context]]
+follower: ContextVar[Follower | None] = ContextVar("gossamer.follower", default=None)
+"""Encloses each request of the running step of a task. It gets the receiver and the metadata, which it may change."""
 
 
 def enter_key_scope(caller: bytes, namespace: str = "default", *, is_task: bool = False) -> None:

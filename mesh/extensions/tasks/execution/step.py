@@ -25,6 +25,7 @@ from gossamer.mesh.extensions.tasks.execution.attempt import STEP, UNWIND_S, Run
 from gossamer.mesh.extensions.tasks.execution.forgotten import is_unstarted
 from gossamer.mesh.extensions.tasks.execution.operations import REFUSAL_CHARS_MAX, outcome_of, read_value, require_kind
 from gossamer.mesh.extensions.tasks.execution.outcomes import deliver
+from gossamer.mesh.extensions.tasks.execution.remote_work import RemoteWork
 from gossamer.mesh.extensions.tasks.execution.replay import Operation, bounded_names
 from gossamer.mesh.extensions.tasks.execution.scheduler import Scope
 from gossamer.mesh.extensions.tasks.execution.step_options import UNDO_RETRY_S, Policy
@@ -42,6 +43,7 @@ from gossamer.mesh.extensions.tasks.journal.entries import (
 from gossamer.mesh.extensions.tasks.journal.errors import NotAwaited, TookTooLong, Uncertain, UnfitValue
 from gossamer.mesh.extensions.tasks.journal.spans import step_span
 from gossamer.mesh.extensions.tasks.journal.status import Outcome
+from gossamer.mesh.messaging.content.received import follower
 from gossamer.mesh.messaging.content.spans import Span
 from gossamer.transport.tasks import OBSERVER, start_later
 
@@ -481,6 +483,8 @@ class Step:
         self._last_try = self._new_try()
         operation.valid_try = self._last_try
         try_token = CURRENT_TRY.set(self._last_try)
+        remote_work = RemoteWork(attempt.own, self._name)
+        follower_token = follower.set(remote_work.follow)
         scope = Scope(attempt.scheduler, self._name)
         operation.scope = scope
         scope_token = OBSERVER.set(scope)
@@ -508,11 +512,13 @@ class Step:
             self._error = self._error_for_inner_cancel(cancel)
         finally:
             scope.close()
+            remote_work.close()
             operation.is_trying = False
             # The garbage collector may close the coroutine, in a context to which the tokens do not belong.
             with suppress(ValueError):
                 STEP.reset(step_token)
                 CURRENT_TRY.reset(try_token)
+                follower.reset(follower_token)
                 OBSERVER.reset(scope_token)
         self._duration_ms = round((loop.time() - operation.try_began) * 1000)
         if task.cancelling() > cancels_before and self._attempt.is_ending:

@@ -8,12 +8,17 @@ same task, and continues from there.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
+from itertools import chain
 from random import Random
 from typing import Protocol
 
-from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.base.errors import MeshError, NoHandler
 from gossamer.mesh.base.loggers import escaping_logger
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.extensions.agents.extension import CALL_END
 from gossamer.mesh.extensions.storage.errors import KeepersUnreachable
 from gossamer.mesh.extensions.tasks.api.handle import TaskHandle
 from gossamer.mesh.extensions.tasks.journal.advice import undo_failure
@@ -32,7 +37,8 @@ from gossamer.transport.upkeep import Upkeep
 POLL_S = 0.05  # the first pause while a child still runs; it doubles
 POLL_MAX_S = 5.0
 UNREACHABLE_S = 60.0  # guess: for a child whose keepers are down. One that was removed looks the same meanwhile
-SILENT_OWNER_S = 3600.0  # as long as an owner waits for a ``once`` of its own
+OTHER_NODE_S = 3600.0  # as long as an owner waits for a ``once`` of its own
+ANSWER_S = 5.0  # a node that still works for the task is asked again after this time
 ERROR_CHARS_MAX = 500
 
 log = escaping_logger("gossamer.tasks")
@@ -46,6 +52,7 @@ class Tasks(Protocol):
     """The attributes of ``Engine`` that this module uses. They are documented there."""
 
     store: TaskStore
+    root_context: Context
 
     @property
     def worker(self) -> Owners: ...
@@ -127,20 +134,39 @@ async def _cancel(handle: TaskHandle, undo: UndoRecorded, by: str) -> UndoEnded:
 async def _wait_for_effects(tasks: Tasks, parent: Status, rng: Random) -> None:
     """Return when ``parent`` and the tasks below it can have no effect any more. Its end has canceled the open ones."""
     for owner, at_ms in parent.owner.silent_at:
-        silent_s = max(0, await tasks.store.records.clock.now_ms() - at_ms) / 1000
-        ends = asyncio.get_running_loop().time() + SILENT_OWNER_S - silent_s
-        backoff = Backoff(POLL_S, POLL_MAX_S, rng)
-        while asyncio.get_running_loop().time() < ends:
-            if not await tasks.worker.may_work_on(NodeId.parse(owner), parent.id):
-                break
-            # No event reports the end of work on another node.
-            with Upkeep():
-                await asyncio.sleep(backoff.next_s())
+        await _wait_while(tasks, partial(tasks.worker.may_work_on, NodeId.parse(owner), parent.id), at_ms, rng)
+    for node in dict.fromkeys(chain(*parent.undos.reached.values())):
+        may_work = partial(_may_serve, tasks.root_context, NodeId.parse(node), parent.id)
+        await _wait_while(tasks, may_work, parent.ended_ms or 0, rng)
     for child in [*parent.child_records.values()]:
         is_complete = child.end is not None and child.end.state == "completed"
         if not child.started.is_detached and not is_complete:
             with suppress(UnknownTask, KeepersUnreachable):
                 await _wait_for_effects(tasks, await _at_rest(tasks, child, rng), rng)
+
+
+async def _wait_while(tasks: Tasks, may_work: Callable[[], Awaitable[bool]], since_ms: int, rng: Random) -> None:
+    """Wait while another node ``may_work``, until an hour after ``since_ms``."""
+    waited_s = max(0, await tasks.store.records.clock.now_ms() - since_ms) / 1000
+    backoff = Backoff(POLL_S, POLL_MAX_S, rng)
+    with suppress(TimeoutError):
+        async with asyncio.timeout(OTHER_NODE_S - waited_s):
+            while await may_work():
+                # No event reports the end of work on another node.
+                with Upkeep():
+                    await asyncio.sleep(backoff.next_s())
+
+
+async def _may_serve(context: Context, node: NodeId, task_id: str) -> bool:
+    """Return False if ``node`` is known to work on no request of the task, or cannot tell because it runs 0.8."""
+    peer = context.peers.get(node)
+    if context.members.is_retired(node) or (peer is not None and peer.has_ended):
+        return False
+    try:
+        await context.request(node, CALL_END, task_id, timeout=ANSWER_S)
+    except MeshError as error:
+        return not isinstance(error, NoHandler)
+    return False
 
 
 async def _at_rest(tasks: Tasks, child: Child, rng: Random) -> Status:

@@ -123,3 +123,112 @@ def test_the_other_limits_still_end_a_call(pay, seconds, limits):
 def test_an_undo_waits_for_a_function_that_outlives_its_call(pay, options):
     ledger, _ = order(pay, 100, **options)
     assert ledger == ["charge", "refund"]
+
+
+def order_in_trouble(pay, trouble, *, is_plain=True, seconds=200):
+    """Return the times in the ledger of a saga whose charge is under way when ``trouble(world, worker, bank)`` begins.
+
+    The bank keeps no task, so the three other nodes can always go on without it.
+    """
+    ledger = {}
+    workers = []
+    bank = Agent("bank")
+
+    def note(event):
+        assert event not in ledger
+        ledger[event] = time.monotonic() - began
+
+    def charge_in_thread() -> None:
+        time.sleep(seconds)
+        note("charge")
+
+    async def charge() -> None:
+        await asyncio.sleep(seconds)
+        note("charge")
+
+    async def buy(ctx: TaskContext) -> None:
+        workers.append(shop.node.name)
+        await ctx.undo("payment", "refund")
+        await pay(ctx)
+        raise RuntimeError("sold out")
+
+    async def refund() -> None:
+        note("refund")
+
+    bank.capability("charge")(charge_in_thread if is_plain else charge)
+    with World(seed=1, skip_idle=True) as world:
+        shops = world.spawn(3)
+        (provider,) = world.spawn(names=["bank"], data=None)
+        provider.node.add(bank)
+        provider.node.on("charge")(lambda request: charge())
+        for host in shops:
+            agent = host.node.add(Agent("shop"))
+            agent.task("buy", retries=0)(buy)
+            agent.task("refund")(refund)
+        world.run_for(5)
+
+        async def submit():
+            nonlocal began
+            began = time.monotonic()
+            await shops[0].node.submit("buy")
+
+        began = 0.0
+        world.run(submit())
+        world.run_for(2)
+        trouble(world, next(host for host in shops if host.name == workers[0]), provider)
+        world.run_until(lambda: "refund" in ledger, within=7200)
+        world.run_for(seconds)
+    return ledger
+
+
+def isolate_bank(world, worker, bank, seconds=60):
+    with world.partition([bank], [host for host in world.nodes if host is not bank]):
+        world.run_for(seconds)
+
+
+def kill_worker(world, worker, bank):
+    worker.kill()
+
+
+def stop_worker(world, worker, bank):
+    worker.stop()
+
+
+def kill_worker_and_isolate_bank(world, worker, bank):
+    worker.kill()
+    isolate_bank(world, worker, bank)
+    worker.restart()  # without the bank, the others could not agree that its process has ended
+
+
+OUTLIVING = {
+    "thread": (WAYS["helper"], True),
+    "keyed call": (WAYS["keyed"], False),
+    "keyed request": (lambda ctx: ctx.once("pay", request_charge, key="order"), False),
+}
+
+
+@pytest.mark.parametrize("trouble", [isolate_bank, kill_worker, stop_worker, kill_worker_and_isolate_bank])
+@pytest.mark.parametrize("way", OUTLIVING)
+def test_an_undo_waits_for_a_provider_that_its_worker_has_lost_sight_of(way, trouble):
+    pay, is_plain = OUTLIVING[way]
+    ledger = order_in_trouble(pay, trouble, is_plain=is_plain)
+    assert ledger["charge"] < ledger["refund"] < ledger["charge"] + 30
+
+
+def test_an_undo_waits_an_hour_for_a_provider_that_stays_silent():
+    ledger = order_in_trouble(WAYS["call"], lambda world, worker, bank: bank.crash())
+    assert 3600 < ledger["refund"] < 3700
+
+
+def test_an_undo_does_not_wait_for_a_provider_whose_process_has_ended():
+    ledger = order_in_trouble(WAYS["call"], lambda world, worker, bank: bank.kill())
+    assert ledger["refund"] < 30
+
+
+def test_an_undo_does_not_wait_for_a_silent_provider_that_has_answered():
+    async def pay(ctx):
+        await WAYS["call"](ctx)
+        await ctx.sleep(60)
+
+    ledger = order_in_trouble(pay, lambda world, worker, bank: bank.crash(), seconds=1)
+    assert ledger["charge"] < ledger["refund"] < 90

@@ -1,0 +1,85 @@
+"""Follows the requests of a step whose handlers may go on without their caller.
+
+A cancel, a timeout or a lost link stops neither a thread nor a handler with a key. So each request names its task,
+and the handler's node answers ``CALL_END`` when that work has ended. As with a thread, the owner waits for as long as
+it can. For a ``once`` the journal also names the node, so that the undos wait for it if the owner cannot.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import weakref
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
+
+from gossamer.mesh.base.durations import ONCE_CALL_S
+from gossamer.mesh.base.errors import AnswerLost, MeshError, RequestTimeout
+from gossamer.mesh.base.retry_hints import LATE, hint_of
+from gossamer.mesh.core.extension import Context
+from gossamer.mesh.core.function_threads import HERE, JOBS
+from gossamer.mesh.extensions.agents.extension import CALL_END, AgentsExtension
+from gossamer.mesh.extensions.tasks.execution.ownership import ONCE_S, Ownership
+from gossamer.mesh.extensions.tasks.journal.entries import Reached
+from gossamer.mesh.messaging.content import metadata
+from gossamer.transport.identity import NodeId
+from gossamer.transport.tasks import start_later
+
+CHECK_S = 1.0  # between checks whether the journal is lost
+
+
+class RemoteWork:
+    """The requests of one try of the step ``name``."""
+
+    def __init__(self, own: Ownership, name: str) -> None:
+        self._own = weakref.ref(own)  # asyncio tasks that the step starts must not keep the task in memory
+        self._name = name
+        self._unanswered: dict[NodeId, int] = {}  # how many, for each node that the journal names
+        self._written: asyncio.Future[int] | None = None  # the entry that names them all
+
+    @asynccontextmanager
+    async def follow(self, node: NodeId, about: metadata.Context) -> AsyncIterator[metadata.Context]:
+        """Enclose a request to ``node``, and yield its metadata."""
+        own = self._own()
+        jobs = JOBS.get()
+        if own is None or jobs is None or jobs.is_wanted is None or not jobs.is_wanted():
+            yield about
+            return
+        task_id = own.journal.status.id
+        context = AgentsExtension.of(HERE.get()).context
+        is_recorded = bool(ONCE_CALL_S.get()) and own.journal.status.is_in_saga and node != context.id
+        if is_recorded:
+            await self._record(own, node)
+            self._unanswered[node] += 1
+        try:
+            yield replace(about, task=task_id)
+        except (Exception, asyncio.CancelledError) as error:
+            if isinstance(error, AnswerLost | RequestTimeout | asyncio.CancelledError) or hint_of(error) == LATE:
+                is_recorded = False  # it stays unanswered
+                jobs.follow(start_later(_wait(context, node, task_id), "end of a call"))
+            raise
+        finally:
+            if is_recorded:
+                self._unanswered[node] -= 1
+
+    async def _record(self, own: Ownership, node: NodeId) -> None:
+        """Return when the journal names ``node``. If it is lost, the undos wait for this owner instead."""
+        if node not in self._unanswered:
+            self._unanswered[node] = 0
+            self._written = own.write(Reached(self._name, tuple(map(str, self._unanswered))))
+        assert self._written is not None
+        # The write of a lost journal stays pending for ever.
+        while not (self._written.done() or own.journal.is_lost):
+            await asyncio.wait((self._written,), timeout=CHECK_S)
+
+    def close(self) -> None:
+        """End the try. The journal keeps only the nodes that have not answered."""
+        own = self._own()
+        if own is not None and not all(self._unanswered.values()):
+            own.add(Reached(self._name, tuple(str(node) for node, count in self._unanswered.items() if count)))
+
+
+async def _wait(context: Context, node: NodeId, task_id: str) -> None:
+    # A silent node must not keep a slot or a lock of this one.
+    with suppress(MeshError):
+        await context.request(node, CALL_END, task_id, timeout=ONCE_S)
