@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from math import inf
@@ -32,6 +32,9 @@ class SlotHolder(Protocol):
 
     def hold_quota(self, hold: QuotaHold, block: Block) -> AbstractAsyncContextManager[None]:
         """Return the context manager for a block of ``quota.hold``."""
+
+    def record_quota_call(self, call: str) -> AbstractContextManager[bool]:
+        """Return the context manager for a call such as ``quota.take``. It yields False in a replay of that call."""
 
 
 HOLDER: ContextVar[Callable[[], SlotHolder | None] | None] = ContextVar("gossamer.slot", default=None)
