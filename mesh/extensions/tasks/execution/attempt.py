@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, nullcontext, suppress
 from contextvars import ContextVar, Token, copy_context
 from functools import cached_property
 from math import inf
@@ -128,7 +128,7 @@ class RunningAttempt:
         self.branches: dict[Operation, asyncio.Task[Any]] = {}  # the open operations, each with its caller
         self.activity = Activity()
         self.leases: AttemptLeases | None = None  # from the first lock that the function asks for
-        self.quotas: QuotaBlocks | None = None  # from its first ``quota.hold``
+        self.quotas: QuotaBlocks | None = None  # from its first use of a quota
         self.state = StateRecorder(own)
         self._update_timer: asyncio.TimerHandle | None = None
 
@@ -639,6 +639,13 @@ class RunningAttempt:
             return hold.use()
         self.quotas = self.quotas or QuotaBlocks(self)
         return self.quotas.run(hold, block, STEP.get())
+
+    def record_quota_call(self, call: str) -> AbstractContextManager[bool]:
+        """Return the context manager for a call such as ``quota.take``. It yields False in a replay of that call."""
+        if self.is_closed or asyncio._get_running_loop() is not self._loop or STEP.get() is not None:
+            return nullcontext(True)
+        self.quotas = self.quotas or QuotaBlocks(self)
+        return self.quotas.record(call)
 
     @contextmanager
     def _unrecorded(self) -> Iterator[Operation]:
