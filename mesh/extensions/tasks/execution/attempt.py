@@ -45,7 +45,7 @@ from gossamer.mesh.extensions.tasks.execution.replay import STEP_CHARS_MAX, Acti
 from gossamer.mesh.extensions.tasks.execution.scheduler import Scheduler, Scope, Timer
 from gossamer.mesh.extensions.tasks.execution.time_limits import TimeLimits
 from gossamer.mesh.extensions.tasks.journal import failures
-from gossamer.mesh.extensions.tasks.journal.entries import AttemptFailed, Ended, JournalEntry, Overdue
+from gossamer.mesh.extensions.tasks.journal.entries import JournalEntry, Overdue
 from gossamer.mesh.extensions.tasks.journal.errors import TookTooLong
 from gossamer.mesh.extensions.tasks.journal.large_values import large_of
 from gossamer.mesh.extensions.tasks.journal.operation_names import TIMER
@@ -57,6 +57,7 @@ if TYPE_CHECKING:
     from gossamer.mesh.base.blocks import Block
     from gossamer.mesh.extensions.consensus.recipes.lease import Claim
     from gossamer.mesh.extensions.consensus.recipes.lock import Lock
+    from gossamer.mesh.extensions.tasks.execution.leases import Leases
 
 UNWIND_S = 1.0  # for a function that may run no further step
 SUSPEND_S = 0.002  # a slot is given back when nothing has computed for this long
@@ -66,18 +67,6 @@ T = TypeVar("T")
 
 STEP: ContextVar[Operation | None] = ContextVar("gossamer.step", default=None)
 """The step whose function is running."""
-
-
-class AttemptLeases(Protocol):
-    """What an attempt needs of ``leases.Leases``, which makes its own calls through that attempt."""
-
-    async def acquire(self, lock: Lock, step: Operation | None) -> Claim: ...
-    async def guard(self, operation: Operation) -> None: ...
-    def on_outcome(self, operation: Operation) -> None: ...
-    def has_reached_all(self) -> bool: ...
-    def on_checkpoint(self) -> None: ...
-    def close(self) -> None: ...
-    def judge(self, error: BaseException, verdict: AttemptFailed | Ended) -> AttemptFailed | Ended: ...
 
 
 class AttemptListener(Protocol):
@@ -104,7 +93,6 @@ class RunningAttempt:
         *,
         retries: int,
         code: Fingerprint,
-        new_leases: Callable[[RunningAttempt], AttemptLeases],
         listener: AttemptListener | None = None,
         first: RunningAttempt | None = None,
     ) -> None:
@@ -113,7 +101,6 @@ class RunningAttempt:
         self.journal = own.journal
         self.retries = retries
         self._code = code
-        self._new_leases = new_leases
         self._listener = listener
         self._loop = asyncio.get_running_loop()
 
@@ -127,7 +114,7 @@ class RunningAttempt:
         # Its operations.
         self.branches: dict[Operation, asyncio.Task[Any]] = {}  # the open operations, each with its caller
         self.activity = Activity()
-        self.leases: AttemptLeases | None = None  # from the first lock that the function asks for
+        self.leases: Leases | None = None  # from the first lock that the function asks for
         self.quotas: QuotaBlocks | None = None  # from its first use of a quota
         self.state = StateRecorder(own)
         self._update_timer: asyncio.TimerHandle | None = None
@@ -630,7 +617,10 @@ class RunningAttempt:
         """Acquire ``lock`` for the function, or give it the lease that it had at this place."""
         if self.is_closed or asyncio._get_running_loop() is not self._loop:
             return await lock._claim()
-        self.leases = self.leases or self._new_leases(self)
+        # Only a task that asks for a lock imports consensus.
+        from gossamer.mesh.extensions.tasks.execution.leases import Leases
+
+        self.leases = self.leases or Leases(self)
         return await self.leases.acquire(lock, STEP.get())
 
     def hold_quota(self, hold: QuotaHold, block: Block) -> AbstractAsyncContextManager[None]:

@@ -20,7 +20,7 @@ from gossamer.mesh.extensions.agents.task_function import BaseTaskContext
 from gossamer.mesh.extensions.agents.waiting import CURRENT_TRY
 from gossamer.mesh.extensions.tasks.api.handle import TaskHandle
 from gossamer.mesh.extensions.tasks.execution import operations
-from gossamer.mesh.extensions.tasks.execution.attempt import STEP, AttemptLeases, RunningAttempt
+from gossamer.mesh.extensions.tasks.execution.attempt import STEP, RunningAttempt
 from gossamer.mesh.extensions.tasks.execution.call_digests import child_call, once_call, question_call
 from gossamer.mesh.extensions.tasks.execution.child_handle import ChildHandle
 from gossamer.mesh.extensions.tasks.execution.children import Children
@@ -694,13 +694,6 @@ def _refusal_of(task: str | Callable[..., Any], arguments: Any, prepared: Submis
     except Exception as error:  # noqa: BLE001 - validators of the application raise anything
         return error
     return None
-
-
-def new_leases(attempt: RunningAttempt) -> AttemptLeases:
-    """Return what holds the locks of an attempt. Only a task that asks for a lock imports consensus."""
-    from gossamer.mesh.extensions.tasks.execution.leases import Leases
-
-    return Leases(attempt)
 
 
 def status_of(context: TaskContext) -> Status:

@@ -25,7 +25,7 @@ from gossamer.mesh.extensions.consensus.base.errors import LockTimeout
 from gossamer.mesh.extensions.tasks.execution.arguments import read_arguments
 from gossamer.mesh.extensions.tasks.execution.attempt import RunningAttempt
 from gossamer.mesh.extensions.tasks.execution.children import Children
-from gossamer.mesh.extensions.tasks.execution.context import TaskContext, new_leases
+from gossamer.mesh.extensions.tasks.execution.context import TaskContext
 from gossamer.mesh.extensions.tasks.execution.operations import outcome_of, require_kind
 from gossamer.mesh.extensions.tasks.execution.outcomes import deliver
 from gossamer.mesh.extensions.tasks.execution.ownership import Ownership
@@ -144,7 +144,7 @@ class _DryAttempt(RunningAttempt):
     """An attempt that performs no operation."""
 
     def __init__(self, own: DryOwnership, function: TaskFunction, node: DryNode) -> None:
-        super().__init__(own, None, None, retries=0, code=function.code, new_leases=new_leases)
+        super().__init__(own, None, None, retries=0, code=function.code)
         self._node = node
         self._new_work: dict[Operation, None] = {}  # the operations that would be new work
         self._is_too_slow = False

@@ -33,7 +33,7 @@ from gossamer.mesh.extensions.tasks.execution.arguments import read_arguments
 from gossamer.mesh.extensions.tasks.execution.attempt import SLOW_WRITE_S, UNWIND_S, RunningAttempt
 from gossamer.mesh.extensions.tasks.execution.children import BACKOFF_STREAM, Children, EngineAccess
 from gossamer.mesh.extensions.tasks.execution.cleanup import CLEANUP_S
-from gossamer.mesh.extensions.tasks.execution.context import TaskContext, new_leases
+from gossamer.mesh.extensions.tasks.execution.context import TaskContext
 from gossamer.mesh.extensions.tasks.execution.dry_run import SECOND_REPLAY_S, may_pass_added_steps
 from gossamer.mesh.extensions.tasks.execution.ownership import ONCE_S, Ownership
 from gossamer.mesh.extensions.tasks.execution.parking import Parking
@@ -463,7 +463,6 @@ class TaskRun:
             function.stalled,
             retries=function.retries,
             code=function.code,
-            new_leases=new_leases,
             listener=self,
             first=first,
         )
