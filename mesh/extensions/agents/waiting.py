@@ -10,7 +10,6 @@ from math import inf
 from typing import Any, Protocol, TypeVar
 
 from gossamer.mesh.base.blocks import Block
-from gossamer.mesh.base.durations import ONCE_CALL_S as ONCE_CALL_S
 
 T = TypeVar("T")
 

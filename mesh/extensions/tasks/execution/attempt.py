@@ -25,9 +25,10 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from msgspec import Raw
 
+from gossamer.mesh.base.durations import ONCE_CALL_S
 from gossamer.mesh.core import function_threads as threads
 from gossamer.mesh.extensions.agents.fingerprints import Fingerprint
-from gossamer.mesh.extensions.agents.waiting import CURRENT_TRY, HOLDER, ONCE_CALL_S, QuotaHold
+from gossamer.mesh.extensions.agents.waiting import CURRENT_TRY, HOLDER, QuotaHold
 from gossamer.mesh.extensions.tasks.execution import outcomes
 from gossamer.mesh.extensions.tasks.execution.attempt_parts import (
     AttemptCalls,
