@@ -1,7 +1,7 @@
 """Recognises credentials in the files of a push.
 
-A file that is a credential is skipped. One that only contains a credential needs the user's decision, since
-workers may need it.
+A file that consists of credentials is skipped. One that has a credential among other text needs the user's decision,
+since workers may need it.
 """
 
 from __future__ import annotations
@@ -13,55 +13,79 @@ from typing import BinaryIO, Literal, TypeAlias
 
 Finding: TypeAlias = Literal["is secret", "contains secret"]
 
-RULES_VERSION = 2  # raise it when the search finds more, so that cached results expire
-SEARCHED_BYTES_MAX = 16 << 10  # of a larger file, this much of each end is searched
+RULES_VERSION = 3  # raise it when the search finds more, so that cached results expire
+BLOCK_BYTES = 256 << 10  # searched at once
+CONTEXT_BYTES = 1024  # more than ``CREDENTIAL`` reads on either side of its hyphen
 BACKUP_TRAILER = re.compile(rb"\ngossamer backup sha256 [0-9a-f]{64}\n\Z")  # a backup has the keys of its nodes
-KEY = re.compile(
-    rb"""^(gossamer-(invite|admin)-[a-z2-7]{40} | \#\ gossamer\ node\ key:)
-    | -----BEGIN\ [A-Z ]*PRIVATE\ KEY-----(\s|\\n)+[A-Za-z0-9+/]{4}""",
-    re.MULTILINE | re.VERBOSE,
-)
-TOKEN = re.compile(rb"([a-z2-7]{5}-){5}[a-z2-7]")  # as `gossamer secret` prints it
+NODE_KEY = b"# gossamer node key:"
+KEY_FILE_TITLE = re.compile(rb"\s*(%b|PuTTY-User-Key-File-\d: )" % NODE_KEY)
+# A token is what `gossamer secret` prints.
+TOKEN = re.compile(rb"([a-z2-7]{5}-){5}[a-z2-7]|gossamer-(invite|admin)-[a-z2-7]{40,}")
 TOKEN_LINE_WORDS_MAX = 3  # TOKEN NAME NAMESPACE
-# The search begins at the first hyphen of a credential, since it finds a fixed byte much faster than a class.
+PEM_BEGIN = re.compile(rb"-----BEGIN [A-Z0-9 ]+-----")
+# The search begins at a hyphen of the credential, since it finds a fixed byte much faster than a class.
+# The title of a key counts only with its data, which source code and notebooks put behind quotes and escapes.
 CREDENTIAL = re.compile(
-    rb"""-( (?<=(?<![\w-])[a-z2-7]{5}-) ([a-z2-7]{5}-){4}[a-z2-7] (?![\w-])
+    rb"""-(?=[A-Za-z2-7]{4})
+    ( (?<=(?<![\w-])[a-z2-7]{5}-) ([a-z2-7]{5}-){4}[a-z2-7] (?![\w-])
     | (?<=gossamer-) (invite|admin)-[a-z2-7]{40}
-    | (?<=AGE-) SECRET-KEY-1[A-Z0-9]{58} )""",
-    re.VERBOSE,
+    | (?<=AGE-) SECRET-KEY-1[A-Z0-9]{58}
+    | (?<=PuTTY-) User-Key-File-\d:\ (ssh|ecdsa)-
+    | (?<=-----) BEGIN\ [A-Z0-9 ]{0,30}PRIVATE\ KEY(\ BLOCK)?-----
+      ( (\s|\\n){1,200}[A-Za-z0-9+/]{4} | .{0,300}?[A-Za-z0-9+/]{40} ) )""",
+    re.VERBOSE | re.DOTALL,
 )
 
 
 def find_credentials(file: BinaryIO, size: int) -> Finding | None:
     """Classify a file by its contents. Raises ``OSError``."""
-    ends = file.read(SEARCHED_BYTES_MAX)
-    if size > 2 * SEARCHED_BYTES_MAX:
-        file.seek(size - SEARCHED_BYTES_MAX)
-        ends += b"\n"
-    ends += file.read(SEARCHED_BYTES_MAX)
-    if BACKUP_TRAILER.search(ends):
+    if KEY_FILE_TITLE.match(_as_ascii(file.read(CONTEXT_BYTES))):
         return "is secret"
-    text = _as_ascii(ends)
-    may_have_key = b"gossamer" in text or b"PRIVATE KEY" in text  # spares most files the slow search
-    if may_have_key and KEY.search(text):
-        return "is secret" if size <= SEARCHED_BYTES_MAX else "contains secret"
-    if not CREDENTIAL.search(text):
+    file.seek(max(0, size - CONTEXT_BYTES))
+    if BACKUP_TRAILER.search(file.read(CONTEXT_BYTES)):
+        return "is secret"
+    file.seek(0)
+    if not _has_credential(file, size):
         return None
     file.seek(0)
-    lines = iter(partial(file.readline, SEARCHED_BYTES_MAX), b"")
-    return "is secret" if _is_token_file(lines) else "contains secret"
+    lines = iter(partial(file.readline, BLOCK_BYTES), b"")
+    return "is secret" if _has_only_credentials(lines) else "contains secret"
 
 
-def _is_token_file(lines: Iterable[bytes]) -> bool:
-    has_token = False
-    for line in lines:
-        words = _as_ascii(line).partition(b"#")[0].split()
-        if not words:
-            continue
-        if len(words) > TOKEN_LINE_WORDS_MAX or not TOKEN.fullmatch(words[0]):
+def _has_credential(file: BinaryIO, size: int) -> bool:
+    text = b""
+    start = 0
+    for offset in range(0, size, BLOCK_BYTES):
+        text += _as_ascii(file.read(BLOCK_BYTES))
+        # What begins near the end of a block is judged with the next one.
+        is_last = offset + BLOCK_BYTES >= size
+        end = len(text) if is_last else max(start, len(text) - CONTEXT_BYTES)
+        found = CREDENTIAL.search(text, start)
+        if (found and found.start() < end) or b"\n" + NODE_KEY in text:
+            return True
+        dropped = max(0, end - CONTEXT_BYTES)
+        text = text[dropped:]
+        start = end - dropped
+    return False
+
+
+def _has_only_credentials(lines: Iterable[bytes]) -> bool:
+    """Whether there is a token or a private key, and otherwise only comments and PEM blocks, such as certificates."""
+    has_credential = False
+    is_in_pem = False
+    for raw in lines:
+        line = _as_ascii(raw).partition(b"#")[0].strip()
+        words = line.split()
+        if is_in_pem:
+            is_in_pem = not line.startswith(b"-----END ")
+        elif PEM_BEGIN.fullmatch(line):
+            is_in_pem = True
+            has_credential |= b"PRIVATE KEY" in line
+        elif 0 < len(words) <= TOKEN_LINE_WORDS_MAX and TOKEN.fullmatch(words[0]):
+            has_credential = True
+        elif words:
             return False
-        has_token = True
-    return has_token
+    return has_credential
 
 
 def _as_ascii(data: bytes) -> bytes:

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from glob import escape as escape_glob
 from pathlib import Path
+from typing import NamedTuple
 
 from msgspec import Struct
 
@@ -18,13 +19,19 @@ from gossamer.mesh.extensions.folders.errors import FolderError
 from gossamer.mesh.extensions.folders.hashes import Hashes, Tracker
 from gossamer.mesh.extensions.folders.patterns import Pattern
 from gossamer.mesh.extensions.folders.scan_cache import ScanCache
-from gossamer.mesh.extensions.folders.tree import PIECE_BYTES, check_path, check_size, is_reserved
+from gossamer.mesh.extensions.folders.tree import PIECE_BYTES, check_path, check_size, is_hidden, is_reserved
 from gossamer.transport.keyfile import KEY_FILE
 from gossamer.transport.system.files import open_without_waiting
 
 GENERATED = {"__pycache__": "cache", "node_modules": "environment", "site-packages": "environment"}
 MARKS = {"pyvenv.cfg": "environment", "conda-meta": "environment", KEY_FILE: "data directory of a node"}
 SECRET_SUFFIXES = (".secret", ".invite", ".key.spare", ".env", ".p12", ".pfx")
+# Often secrets, and sometimes not: Keynote's talks are named *.key, and prod.env.example is no copy of prod.env.
+DOUBTFUL_NAMES = re.compile(
+    r".*\.key|.*\.(secret|invite|env|p12|pfx|key)[.~-].*|secrets\.(toml|json|ya?ml)"
+    r"|env\.(prod(uction)?|dev(elopment)?|staging|test|local|bak)",
+    re.IGNORECASE | re.DOTALL,
+)
 # The hidden files of development tools and file managers. No receiver misses them, so they are skipped unless included.
 TOOL_FILES = re.compile(
     r"\.(git(ignore|attributes|modules|keep|hub)|gitlab-ci\.yml|dockerignore|editorconfig|python-version|idea|vscode"
@@ -34,12 +41,13 @@ NAMED_MAX = 10  # how many files one error lists
 
 # The reasons for which the user has to decide whether a file is sent.
 HIDDEN = "hidden"
-MAY_BE_KEY = "named like a key"
+MAY_BE_SECRET = "named like a secret"
 HAS_CREDENTIAL = "contains a token, an invitation or a key"
 LINK = "link"
 UNFOLLOWED_LINKS = ("broken link", "link to a directory")  # these can only be excluded
-UNDECIDED = (HIDDEN, MAY_BE_KEY, HAS_CREDENTIAL, LINK, *UNFOLLOWED_LINKS)
+UNDECIDED = (HIDDEN, MAY_BE_SECRET, HAS_CREDENTIAL, LINK, *UNFOLLOWED_LINKS)
 OF_TOOL = "file of a tool"
+NOT_INCLUDED = "not included"  # the rest of a hidden directory from which the user has picked files
 
 
 class Entry(Struct, array_like=True, frozen=True):
@@ -56,6 +64,20 @@ class Entry(Struct, array_like=True, frozen=True):
 class Scan:
     entries: list[Entry] = field(default_factory=list)
     skipped: dict[str, str] = field(default_factory=dict)  # the reason, by path
+    included: list[str] = field(
+        default_factory=list
+    )  # the files that are sent from a hidden directory, or despite a doubt
+    unused_excludes: list[str] = field(default_factory=list)
+    unused_includes: list[str] = field(default_factory=list)
+
+
+class _Directory(NamedTuple):
+    """A directory that the scan has yet to list."""
+
+    path: Path
+    prefix: str
+    includes: list[Pattern]  # those that apply inside
+    sends_only_included: bool = False
 
 
 def scan(
@@ -75,60 +97,114 @@ def scan(
     secret_file = secret_file and secret_file.resolve()
     if _is_data_directory(root):
         raise FolderError(f"{root} is the data directory of a node. Use `gossamer backup` for it")
-    excluded = [*map(Pattern, exclude)]
-    included = [*map(Pattern, include)]
-    found = Scan()
-    size = 0
-    waiting = [(root, "")]
-    while waiting:
-        directory, prefix = waiting.pop()
-        children = []
-        # This comes first, since an excluded file may be unreadable, or vanish at any moment.
-        for child in sorted(directory.iterdir()):
-            path = prefix + child.name
-            if _matches(excluded, path, child):
-                found.skipped[path] = "excluded"
-            else:
-                children.append(child)
-        if not children and directory != root:
-            found.entries.append(Entry(directory.relative_to(root).as_posix(), is_directory=True))
-        for child in children:
-            path = prefix + child.name
-            is_included = _matches(included, path, child)
-            if reason := _reason_to_skip(child, secret_file, follow_links or is_included):
-                found.skipped[path] = reason
-                continue
-            status = child.stat()
-            finding = None
-            if stat.S_ISREG(status.st_mode):
-                finding = _find_credentials(child, status, cache)
-            reason = "secret" if finding == "is secret" else None
-            if reason is None and not is_included:
-                reason = _doubt_about_name(child) or (HAS_CREDENTIAL if finding else None)
-            if reason is not None:
-                found.skipped[path] = reason
-                continue
-            check_path(path)
-            if stat.S_ISDIR(status.st_mode):
-                waiting.append((child, f"{path}/"))
-            else:
-                is_executable = bool(status.st_mode & stat.S_IXUSR)
-                found.entries.append(Entry(path, False, status.st_size, status.st_mtime_ns, is_executable))
-                size += status.st_size
-            check_size(len(found.entries), size)
-    found.entries.sort(key=lambda entry: entry.path)
-    for text in exclude:
-        _refuse_shell_path(text, root, found)
+    walk = _Walk(secret_file, [*map(Pattern, exclude)], follow_links, cache)
+    found = walk.run(_Directory(root, "", [*map(Pattern, include)]))
     if cache is not None:
         cache.save()
+    for text in found.unused_excludes:
+        _refuse_shell_path(text, root, found)
     for text in include:
         _refuse_included_secret(text, found)
     _refuse_undecided(found)
+    for text in found.unused_includes:
+        if escape_glob(text) == text:
+            raise FolderError(
+                f"nothing was pushed, since --include {text!r} matches nothing that a push can send. "
+                f"Give the path from {root}, with each hidden directory on the way"
+            )
     return found
 
 
-def _matches(patterns: Sequence[Pattern], path: str, file: Path) -> bool:
-    return any(pattern.matches(path) and (not pattern.needs_directory or file.is_dir()) for pattern in patterns)
+class _Walk:
+    """One pass over a directory, which sorts its files into those that are sent and those that are skipped."""
+
+    def __init__(
+        self, secret_file: Path | None, excludes: list[Pattern], follow_links: bool, cache: ScanCache | None
+    ) -> None:
+        self._secret_file = secret_file
+        self._excludes = excludes
+        self._follow_links = follow_links
+        self._cache = cache
+        self._found = Scan()
+        self._size = 0
+        self._waiting: list[_Directory] = []
+        self._used: set[Pattern] = set()
+        self._entered: dict[str, str] = {}  # hidden directories that a pattern leads into, with the doubt about each
+
+    def run(self, root: _Directory) -> Scan:
+        found = self._found
+        self._waiting.append(root)
+        while self._waiting:
+            self._list(self._waiting.pop())
+        found.entries.sort(key=lambda entry: entry.path)
+        found.included.sort()
+        for path, doubt in self._entered.items():
+            if not any(entry.path.startswith(f"{path}/") for entry in found.entries):
+                found.skipped[path] = doubt  # the user has picked nothing, perhaps by a typo
+        found.unused_excludes = [pattern.text for pattern in self._excludes if pattern not in self._used]
+        found.unused_includes = [pattern.text for pattern in root.includes if pattern not in self._used]
+        return found
+
+    def _list(self, directory: _Directory) -> None:
+        is_empty = True
+        for child in sorted(directory.path.iterdir()):
+            path = directory.prefix + child.name
+            is_included = self._matches(directory.includes, path, child)
+            # This comes first, since an excluded file may be unreadable, or vanish at any moment.
+            if self._matches(self._excludes, path, child):
+                self._found.skipped[path] = "excluded"
+                continue
+            is_empty = False
+            if reason := self._visit(child, path, directory, is_included):
+                self._found.skipped[path] = reason
+        if is_empty and directory.prefix and not directory.sends_only_included:
+            self._add(Entry(directory.prefix.removesuffix("/"), is_directory=True))
+
+    def _matches(self, patterns: Sequence[Pattern], path: str, file: Path) -> bool:
+        matching = {
+            pattern for pattern in patterns if pattern.matches(path) and (not pattern.needs_directory or file.is_dir())
+        }
+        self._used |= matching
+        return bool(matching)
+
+    def _visit(self, child: Path, path: str, parent: _Directory, is_included: bool) -> str | None:
+        """Add a file, or queue a directory. Returns the reason if it is skipped instead."""
+        is_left_out = parent.sends_only_included and not is_included
+        if reason := _reason_to_skip(child, self._secret_file, self._follow_links or is_included):
+            return NOT_INCLUDED if is_left_out else reason
+        status = child.stat()
+        doubt = _doubt_about_name(child)
+        if stat.S_ISDIR(status.st_mode):
+            includes = parent.includes
+            if doubt and not is_included:
+                # '*.key' is meant for the talks, and must not fetch a key from .ssh.
+                includes = [pattern for pattern in includes if pattern.leads_into(path)]
+                reason = NOT_INCLUDED if is_left_out else doubt
+                if not includes:
+                    return reason
+                self._entered[path] = reason
+                is_left_out = True
+            check_path(path)
+            self._waiting.append(_Directory(child, f"{path}/", includes, is_left_out))
+            return None
+        if is_left_out:
+            return NOT_INCLUDED
+        finding = _find_credentials(child, status, self._cache)
+        if finding == "is secret":
+            return "secret"
+        doubt = doubt or (HAS_CREDENTIAL if finding else None)
+        if doubt and not is_included:
+            return doubt
+        if doubt or is_hidden(path):
+            self._found.included.append(path)
+        self._add(Entry(path, False, status.st_size, status.st_mtime_ns, bool(status.st_mode & stat.S_IXUSR)))
+        return None
+
+    def _add(self, entry: Entry) -> None:
+        check_path(entry.path)
+        self._found.entries.append(entry)
+        self._size += entry.size
+        check_size(len(self._found.entries), self._size)
 
 
 def _refuse_included_secret(text: str, found: Scan) -> None:
@@ -137,7 +213,7 @@ def _refuse_included_secret(text: str, found: Scan) -> None:
         return
     for path in filter(Pattern(text).matches, found.skipped):
         reason = found.skipped[path]
-        if reason not in ("excluded", OF_TOOL, *UNDECIDED):
+        if reason not in ("excluded", OF_TOOL, NOT_INCLUDED, *UNDECIDED):
             raise FolderError(
                 f"--include cannot send {path!r} ({reason}). To send it, put it into a compressed archive"
             )
@@ -164,7 +240,7 @@ def _refuse_undecided(found: Scan) -> None:
 def _refuse_shell_path(text: str, root: Path, found: Scan) -> None:
     """A shell completes paths from the working directory. As patterns those exclude nothing, and a push is final."""
     path = Path(os.path.realpath(text))
-    if path == root or not path.is_relative_to(root) or any(map(Pattern(text).matches, found.skipped)):
+    if path == root or not path.is_relative_to(root):
         return
     anchored = f"/{path.relative_to(root).as_posix()}"
     meant = [Pattern(f"{anchored}/**")]
@@ -240,8 +316,7 @@ def _doubt_about_name(path: Path) -> str | None:
     names = (path.name, path.resolve().name) if path.is_symlink() else (path.name,)
     if any(name.startswith(".") for name in names):
         return HIDDEN
-    is_key = any(name.lower().endswith(".key") for name in names) and path.is_file()  # Keynote's talks are named so too
-    return MAY_BE_KEY if is_key else None
+    return MAY_BE_SECRET if any(map(DOUBTFUL_NAMES.fullmatch, names)) and path.is_file() else None
 
 
 def read_piece(root: Path, entry: Entry, index: int) -> bytes:

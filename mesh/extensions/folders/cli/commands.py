@@ -21,6 +21,7 @@ from gossamer.mesh.control.errors import ControlError, Misused, Refused, Unanswe
 
 if TYPE_CHECKING:
     from gossamer.mesh.control.connection import Client
+    from gossamer.mesh.extensions.folders.source import Scan
 
 WAIT_S = 120.0  # a node that has just started waits for the mesh, and a member may be slow
 RECONNECT_S = 0.3  # while the node restarts, as a runner does at each push
@@ -59,14 +60,14 @@ def push(
     """Make the files in DIR the new version of the folder NAME.
 
     Only new data is sent, also after an interrupted push. Secrets, environments, caches and .git are skipped, and
-    listed. Other hidden files, links, files named *.key and files that contain a token make the push fail, until
-    --exclude or --include matches them.
+    listed. Other hidden files, links, files named like secrets and files that contain a token or a private key make
+    the push fail, until --exclude or --include matches them.
 
     The command waits until each online `gossamer run --folder NAME` has loaded the version, and exits with 1 if one
     has failed.
 
-    The JSON has the keys name, version, files, bytes, copies, offline, skipped and runners. Each runner has the keys
-    id, name, version and error.
+    The JSON has the keys name, version, files, bytes, copies, offline, skipped, included and runners. Each runner has
+    the keys id, name, version and error.
     """
     from msgspec.structs import astuple
 
@@ -90,7 +91,7 @@ def push(
                 follow_links=follow_links,
                 cache=cache,
             )
-        _print_skipped(found.skipped, out)
+        _print_scan(found, out)
         path = str(directory.absolute())
         entries = map(astuple, found.entries)
         events = client.exchange("folder-push", entries, name=name, path=path, copies=copies, restart=restart)
@@ -106,14 +107,22 @@ def push(
         runners = _wait_for_runners(client, pushed, timeout, restart, out)
     if as_json:
         result = {key: pushed[key] for key in ("name", "version", "files", "bytes", "copies", "offline")}
-        out.value({**result, "skipped": found.skipped, "runners": runners})
+        out.value({**result, "skipped": found.skipped, "included": found.included, "runners": runners})
     return 1 if any(runner["error"] for runner in runners) else 0
 
 
-def _print_skipped(skipped: dict[str, str], out: Output) -> None:
-    for reason in sorted({*skipped.values()}):
-        paths = sorted(path for path in skipped if skipped[path] == reason)
-        out.note(f"skipped ({reason}): {_show_names(paths)}")
+def _print_scan(found: Scan, out: Output) -> None:
+    lists: dict[str, list[str]] = {}
+    for path, reason in sorted(found.skipped.items()):
+        lists.setdefault(f"skipped ({reason})", []).append(path)
+    if found.included:
+        lists["included"] = found.included
+    for title, paths in sorted(lists.items()):
+        hint = " (--json lists all)" if len(paths) > NAMED_MAX else ""
+        out.note(f"{title}: {_show_names(paths)}{hint}")
+    for option, patterns in (("--exclude", found.unused_excludes), ("--include", found.unused_includes)):
+        for pattern in patterns:
+            complain(f"{option} {pattern!r} matches nothing")
 
 
 def _print_audience(pushed: dict[str, Any], out: Output) -> None:

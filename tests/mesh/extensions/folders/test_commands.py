@@ -70,7 +70,8 @@ def test_push_follow_list_and_delete(machines):
     write_files(desk.home / "site", {"\x1b.env": b"x"})
     assert "no file to push" in desk.run("folder push site site", 1)
     write_files(desk.home / "site", {"a": b"1"})
-    printed = desk.run("folder push site site")
+    printed = desk.run("folder push site site --exclude privat")
+    assert "--exclude 'privat' matches nothing" in printed
     assert "skipped (secret): " in printed and "\x1b" not in printed
     eventually(lambda: read_files(attic.home / "copy") == {"a": b"1"}, within_s=30)
     assert "another command is pulling" in attic.run("folder pull site copy", 1)

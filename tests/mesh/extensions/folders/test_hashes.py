@@ -141,6 +141,11 @@ def test_a_second_scan_searches_only_changed_files_for_secrets(disk):
 
 def test_a_push_and_a_pull_do_not_read_an_unchanged_file_again(disk, monkeypatch):
     monkeypatch.setattr(FoldersExtension, "hashes", Hashes(much_later_ms))
+
+    def cached_scan(source):
+        return scan(source, cache=ScanCache(disk / "cache", source, much_later_ms()))
+
+    monkeypatch.setattr("tests.mesh.extensions.folders.support.scan", cached_scan)  # as the command scans
     write_files(disk / "source", {"model": bytes(1_000_000)})
     with World(seed=1) as world:
         (anna,) = world.spawn(1)

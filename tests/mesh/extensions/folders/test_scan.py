@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import shlex
 import shutil
 import subprocess
 from contextlib import nullcontext
+from io import BytesIO
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from gossamer.mesh.extensions.folders.credentials import BLOCK_BYTES, CONTEXT_BYTES, find_credentials
 from gossamer.mesh.extensions.folders.errors import FolderError
 from gossamer.mesh.extensions.folders.source import scan
 from gossamer.sim.extensions.folders.scenarios.folders import write_files
 
 TOKEN = "abcde-fg234-klmno-pqrst-uvwxy-q"
+PEM = f"-----BEGIN PRIVATE KEY-----\n{'A' * 64}\n-----END PRIVATE KEY-----\n"
+PGP = PEM.replace("PRIVATE KEY", "PGP PRIVATE KEY BLOCK")
+PUTTY = "PuTTY-User-Key-File-3: ssh-rsa\nPrivate-Lines: 1\nAAAA\n"
 PATHS = ["a.log", "b", "a/a.log", "a/b/a", "a/b/c.txt", "c/a/b", "c/b/a/b.log"]
 NAMES = st.lists(st.sampled_from(["a", "b", "*", "**", "?", "*.log", "[ac]"]), min_size=1, max_size=3).map("/".join)
 SLASH = st.sampled_from(["", "/"])
@@ -80,6 +86,13 @@ def test_a_token_file_is_skipped(tmp_path, line, count, encoding):
         (f"{TOKEN} kim\nprint(1)", True),
         (f"gossamer up --invite gossamer-invite-{'a' * 60}", True),
         (f"AGE-SECRET-KEY-1{'Q' * 58}", True),
+        pytest.param(f"import os\nKEY = '''{PEM}'''", True, id="key in a source file"),
+        pytest.param(f"{PEM}Use this for the printer.", True, id="key before a note"),
+        pytest.param(json.dumps({"source": PEM.splitlines(keepends=True)}, indent=1), True, id="key in a notebook"),
+        pytest.param(json.dumps([PGP]), True, id="PGP"),
+        pytest.param(json.dumps([PUTTY]), True, id="PuTTY"),
+        ('if line == "-----BEGIN PRIVATE KEY-----":\n    return', False),
+        ("My node:\n# gossamer node key: who can", True),
         ("/news/seven-small-sheep-graze-under-a-tree", False),
         ("eleven-small-sheep-graze-under-a", False),
         ("# a comment", False),
@@ -89,12 +102,79 @@ def test_a_token_file_is_skipped(tmp_path, line, count, encoding):
 def test_a_file_that_contains_a_credential_is_sent_only_if_it_is_included(tmp_path, text, is_refused):
     write_files(tmp_path, {"settings": text.encode()})
     with pytest.raises(FolderError, match=r"'settings' \(contains a") if is_refused else nullcontext():
-        assert sent(scan(tmp_path, include=["other"])) == {"settings"}
+        assert sent(scan(tmp_path, include=["other*"])) == {"settings"}
     assert sent(scan(tmp_path, include=["set*"])) == {"settings"}
     assert sent(scan(tmp_path, include=["set*"], exclude=["settings"])) == set()
 
 
-@pytest.mark.parametrize("path", ["talk.key", "scan.zarr/.zarray", ".well-known/a", "a [1].key", ".env.local"])
+@pytest.mark.parametrize("text", [PEM, PEM.replace("PRIVATE KEY", "CERTIFICATE") * 300 + PEM, PGP, PUTTY], ids=len)
+def test_a_file_that_consists_of_a_key_is_skipped(tmp_path, text):
+    write_files(tmp_path, {"login": text.replace("\n", "\r\n").encode()})
+    assert scan(tmp_path).skipped == {"login": "secret"}
+
+
+@given(
+    case=st.sampled_from([(TOKEN, True), (PEM, True), (f"x{TOKEN}", False), (f"{TOKEN}x", False)]),
+    edge=st.sampled_from([BLOCK_BYTES - 2 * CONTEXT_BYTES, BLOCK_BYTES - CONTEXT_BYTES, BLOCK_BYTES, 2 * BLOCK_BYTES]),
+    before=st.integers(0, 100),
+    after=st.sampled_from([0, BLOCK_BYTES]),
+)
+def test_the_place_in_a_file_does_not_change_what_is_found(case, edge, before, after):
+    text, is_credential = case
+    data = b"code".ljust(edge - before) + text.encode() + b" " * after
+    assert find_credentials(BytesIO(data), len(data)) == ("contains secret" if is_credential else None)
+
+
+@pytest.mark.parametrize(
+    ("patterns", "expected"),
+    [
+        (["{}/a.toml"], {"a.toml"}),
+        (["{}/sub/.b/c.toml"], {"sub/.b/c.toml"}),
+        (["{}/**/*.toml"], {"a.toml", "secrets.toml", "sub/b.toml"}),
+        (["{}/sub/b.toml", "*.toml"], {"sub/b.toml"}),
+        (["{}/**"], {"a.toml", "secrets.toml", "sub/b.toml", "sub/.b/c.toml"}),
+    ],
+)
+@pytest.mark.parametrize("hidden", [".streamlit", "app/.vscode"])
+def test_a_path_into_a_hidden_directory_sends_only_what_it_matches(tmp_path, hidden, patterns, expected):
+    names = ["a.toml", "secrets.toml", "sub/b.toml", "sub/.b/c.toml", "prod.env"]
+    write_files(tmp_path / hidden, dict.fromkeys(names, b"x"))
+    found = scan(tmp_path, include=[pattern.format(hidden) for pattern in patterns])
+    assert [entry.path for entry in found.entries] == found.included == sorted(f"{hidden}/{name}" for name in expected)
+
+
+def test_a_pattern_that_matches_nothing_is_reported(tmp_path):
+    write_files(tmp_path, {"a.log": b"", ".vscode/a": b"", "node_modules/a": b""})
+    found = scan(tmp_path, exclude=["*.log", "a.*", "privat/"], include=["*.key"])
+    assert (found.unused_excludes, found.unused_includes) == (["privat/"], ["*.key"])
+    for name in (".vscode/b", "a", "node_modules/a"):
+        with pytest.raises(FolderError, match=f"--include '{name}' matches nothing"):
+            scan(tmp_path, include=[name])
+    write_files(tmp_path, {".site/a.txt": b""})
+    with pytest.raises(FolderError, match=r"'.site' \(hidden\)"):
+        scan(tmp_path, include=[".site/*.text"])
+
+
+def test_source_files_with_the_words_of_secrets_are_sent(tmp_path):
+    names = {"env.py", "env.d.ts", "secrets.py", "key.js", "app.environment.ts", "my.env.d/a"}
+    write_files(tmp_path, dict.fromkeys(names, b"x"))
+    assert sent(scan(tmp_path)) == names
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        "talk.key",
+        "scan.zarr/.zarray",
+        ".well-known/a",
+        "a [1].key",
+        ".env.local",
+        "prod.env.bak",
+        "mesh.secret~",
+        "env.production",
+        "secrets.toml",
+    ],
+)
 def test_a_file_that_may_be_a_document_is_refused_with_the_options_that_decide(tmp_path, path):
     write_files(tmp_path, {"a": b"", path: b"x"})
     with pytest.raises(FolderError, match="need your decision") as refused:
