@@ -29,7 +29,7 @@ from gossamer.mesh.extensions.blobs.listing import list_all
 from gossamer.mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, is_tombstone, puts_of, tombstone
 from gossamer.mesh.extensions.blobs.lookup import Lookup, absent_writers, live_puts, locate
 from gossamer.mesh.extensions.blobs.names import DELETED, LIST
-from gossamer.mesh.extensions.blobs.puts import ANONYMOUS, Puts
+from gossamer.mesh.extensions.blobs.puts import ANONYMOUS, OVERFLOW, UNNAMED, Puts
 from gossamer.mesh.extensions.blobs.redundancy import Wanted
 from gossamer.mesh.extensions.blobs.rights import WRITE_BLOBS
 from gossamer.mesh.extensions.blobs.shard import Shard
@@ -210,6 +210,8 @@ class Blobs:
         """
         id, token = split_reference(name_of(ref))
         self._context.rights.require(WRITE_BLOBS)
+        if token == OVERFLOW:
+            return False  # it stands for references that their owners may still need
         await self._wait_for_mesh()
         shard = self._shard
         placement = shard.placement
@@ -242,7 +244,7 @@ class Blobs:
             deletes = Puts(released=dict.fromkeys(known.tokens, epoch), deleted=epoch, ended=self._ended_runs())
         remaining = Puts.join([known, deletes])
         # A damaged or unfinished copy does not show its puts.
-        may_be_live = bool(found.damaged) or not found.complete or ANONYMOUS in known.live
+        may_be_live = bool(found.damaged) or not found.complete or not UNNAMED.isdisjoint(known.live)
         was_there = is_stored and (not token or token in known.live or (may_be_live and token not in known.released))
         if was_there:
             self._context.dangers.begin(self._danger_of_delete(ref))
@@ -375,8 +377,7 @@ class Blobs:
             log.warning("the list of blobs may be incomplete, since %s", UNREACHED)
         headers, _ = await list_all(self._context, LIST, BLOB)
         async for header, puts in live_puts(self._shard, [header for header in headers if header.closed_ms]):
-            # A program that deletes what it does not know must not get a hash that also stands for other references.
-            for token in puts.tokens or puts.live:
+            for token in puts.listed:
                 yield BlobRef(reference(header.id, token), header.head["size"], 0)
 
 

@@ -28,6 +28,9 @@ import msgspec
 from gossamer.mesh.extensions.blobs.wire import Number
 
 ANONYMOUS = ""  # stands for all puts without a token, which only a delete of the whole blob ends
+# The same for puts beyond the limit. It has the form of a token, so that a listing can show it in place of the hash.
+OVERFLOW = "a" * 16
+UNNAMED = frozenset((ANONYMOUS, OVERFLOW))
 TOKENS_MAX = 1000  # the head then has at most 80 kB, and still fits into a message beside a part
 WITNESSES_MAX = 100
 
@@ -71,9 +74,9 @@ class Puts:
             for token, put in puts.live.items():
                 if joined.spares(token, put):
                     joined._add(token, put)
-        for token in sorted(joined.live.keys() - {ANONYMOUS})[TOKENS_MAX:]:
+        for token in joined.tokens[TOKENS_MAX:]:
             put = joined.live.pop(token)
-            joined._add(ANONYMOUS, Put(max(put.epoch, joined.deleted), put.keep_ms))  # no earlier delete may end it
+            joined._add(OVERFLOW, Put(max(put.epoch, joined.deleted), put.keep_ms))  # no earlier delete may end it
         joined.ended = dict(sorted(joined.ended.items())[:WITNESSES_MAX])
         newest_first = sorted(joined.released, key=lambda token: (joined.released[token], token), reverse=True)
         for token in newest_first[TOKENS_MAX:]:
@@ -81,12 +84,13 @@ class Puts:
         return joined
 
     def _add(self, token: str, put: Put) -> None:
-        known = self.live.get(token, put)
-        self.live[token] = max(known, put)._replace(keep_ms=max(known.keep_ms, put.keep_ms))
+        known = self.live.setdefault(token, put)
+        if known != put:
+            self.live[token] = max(known, put)._replace(keep_ms=max(known.keep_ms, put.keep_ms))
 
     def spares(self, token: str, put: Put) -> bool:
         """Whether none of these deletes ends that put."""
-        if token == ANONYMOUS:
+        if token in UNNAMED:
             return put.epoch >= self.deleted
         return token not in self.released and put.run > self.ended.get(put.witness, -1)
 
@@ -111,19 +115,31 @@ class Puts:
     @property
     def tokens(self) -> list[str]:
         """The tokens of the live puts."""
-        return sorted(self.live.keys() - {ANONYMOUS})
+        return sorted(self.live.keys() - UNNAMED)
+
+    @property
+    def listed(self) -> list[str]:
+        """The tokens for a listing.
+
+        A program that deletes what it does not know must not get a hash that also stands for references with a token.
+        """
+        return sorted(self.live.keys() - {ANONYMOUS} or self.live)
+
+    @property
+    def _has_had_token(self) -> bool:
+        return bool(self.released) or any(token != ANONYMOUS for token in self.live)
 
     @property
     def digest(self) -> int:
         """A hash by which keepers notice that their sets differ. It is 0 for a blob that never had a token."""
-        if not self.tokens and not self.released:
+        if not self._has_had_token:
             return 0
         return 1 + crc32(repr((sorted(self.live), sorted(self.released))).encode())
 
     def write(self, head: dict[str, Any]) -> dict[str, Any]:
         """Return ``head`` with this set."""
         written = {key: value for key, value in head.items() if key not in ("puts", "released", "deleted", "ended")}
-        if self.tokens or self.released:
+        if self._has_had_token:
             written["puts"] = {token: [*put] for token, put in sorted(self.live.items())}
         if self.released:
             written["released"] = dict(sorted(self.released.items()))

@@ -14,7 +14,7 @@ from gossamer.mesh.core.context_members import ContextMembers
 from gossamer.mesh.extensions.blobs.chunks import CHUNK_BYTES, new_token
 from gossamer.mesh.extensions.blobs.keeper import PAGE_BYTES_MAX
 from gossamer.mesh.extensions.blobs.log import FOREVER_MS
-from gossamer.mesh.extensions.blobs.puts import ANONYMOUS, TOKENS_MAX, Put, Puts
+from gossamer.mesh.extensions.blobs.puts import OVERFLOW, TOKENS_MAX, Put, Puts
 from gossamer.mesh.extensions.blobs.wire import encode
 from gossamer.mesh.extensions.tasks.journal.values import fingerprint
 from gossamer.sim import World
@@ -44,7 +44,7 @@ def test_puts_beyond_the_limit_keep_the_data_and_the_head_fits_beside_a_part() -
     live = {new_token(rng): Put(FOREVER_MS, FOREVER_MS, "12345678", 1 << 30) for _ in range(TOKENS_MAX + 5)}
     puts = Puts.join([Puts(live, {new_token(rng): FOREVER_MS for _ in range(TOKENS_MAX + 5)})])
     assert len(encode(puts.write({}))) < PAGE_BYTES_MAX - CHUNK_BYTES - 1000
-    assert [*Puts.join([puts, Puts(released=dict.fromkeys(live, 1))]).live] == [ANONYMOUS]
+    assert [*Puts.join([puts, Puts(released=dict.fromkeys(live, 1))]).live] == [OVERFLOW]
 
 
 def test_the_data_is_removed_with_its_last_reference(world: World) -> None:
@@ -121,6 +121,8 @@ def test_no_reference_beyond_the_limit_loses_its_data(seed: int, monkeypatch: py
         rng.shuffle(refs)
         for ref in refs:
             blobs = rng.choice(nodes).node.blobs
+            for orphan in sorted({*world.run(listed(nodes[0].node))} - {*map(str, refs)}):
+                assert not world.run(blobs.delete(orphan))
             assert world.run(blobs.get(ref)) == DATA
             assert world.run(blobs.delete(ref))
             world.run_for(rng.choice([0.0, 10.0]))
