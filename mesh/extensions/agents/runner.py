@@ -47,6 +47,7 @@ from gossamer.mesh.extensions.agents.wire import (
     as_body,
     handler_name,
 )
+from gossamer.mesh.messaging.content.body import BodyRefused
 from gossamer.mesh.messaging.content.received import Declined, Encoded, Request
 from gossamer.mesh.messaging.content.spans import ACTIVE
 from gossamer.transport.backoff import Backoff
@@ -171,16 +172,16 @@ class Runner:
     def handler(self, function: Function, metrics: CallMetrics) -> Callable[[Request[Any]], Any]:
         return partial(self._stream if function.is_stream else self._answer, function, metrics)
 
-    async def _refusal(self, function: Function, request: Request[Any]) -> str | None:
+    async def _refusal(self, function: Function, sender: NodeId, ask: Ask) -> str | None:
         """Return the reason to refuse a call now, or None."""
         if self._is_warm and not self._started.is_set():
             await self._started.wait()
-        is_restricted = self.agent.callers is not None and not _flags(request).is_external
-        if is_restricted and not may_call(self._agents_of(request.sender), self.entry()):
+        is_restricted = self.agent.callers is not None and not ask.is_external
+        if is_restricted and not may_call(self._agents_of(sender), self.entry()):
             return f"the agent {self.agent.name!r} may be called by {', '.join(self.agent.callers or ())} only"
         if self.state != "active":
             return f"the agent {self.agent.name!r} is in {self.state}"
-        if self._calls.refuses(request.sender):
+        if self._calls.refuses(sender):
             return f"the node of the agent {self.agent.name!r} is stopping"
         if self.agent.problem:
             return f"the agent {self.agent.name!r} is disconnected: {self.agent.problem}"
@@ -191,12 +192,11 @@ class Runner:
         if function.limit is None and self.agent.max_concurrency is None:
             return None
         if (reason := self._why_full(function)) is not None:
-            if _flags(request).is_starved:
+            if ask.is_starved:
                 self._reservations.add(function.name, self._clock())
             return reason
         if self._reservations and (reserved := self._reservations.current(self._clock())):
-            ask = _flags(request)
-            has_slot = (request.sender, ask.job) in self._running_jobs
+            has_slot = (sender, ask.job) in self._running_jobs
             if ask.is_starved and not has_slot:
                 self._reservations.remove(function.name)
             elif (ask.may_yield or has_slot) and any(self._takes_last_slot(function, name) for name in reserved):
@@ -227,10 +227,10 @@ class Runner:
         )
         return as_body(answer)
 
-    def _pause_after(self, function: Function, ask: Ask | None, error: BaseException) -> float | None:
+    def _pause_after(self, function: Function, ask: Ask, error: BaseException) -> float | None:
         """Pause ``function`` if ``error`` reports a rate limit, and return for how long."""
         pause_s = rate_limit_s(error)
-        if pause_s is None or ask is None:
+        if pause_s is None:
             return None
         # The limit of a capability that it has called matters only if its own caller will repeat the call.
         if ask.is_in_step or ask.is_in_job or any(isinstance(part, RetryAfter) for part in leaves(error)):
@@ -246,13 +246,13 @@ class Runner:
     async def _answer(
         self, function: Function, metrics: CallMetrics, request: Request[Any]
     ) -> list[Any] | Encoded | Declined:
-        if (refusal := await self._refusal(function, request)) is not None:
+        ask = _ask_of(request)
+        if (refusal := await self._refusal(function, request.sender, ask)) is not None:
             metrics.refusals += 1
             return Declined(self._refused(function, refusal))
         self._begin(function, request.sender)
         began, has_failed = self._clock(), True
         thread_ends: list[asyncio.Future[None]] = []
-        ask: Ask | None = None
         error: BaseException | None = None
         value = None
         pause_s = None
@@ -263,7 +263,7 @@ class Runner:
 
         try:
             try:
-                ask, call, given = await self._read(function, request)
+                ask, call, given = await self._read(function, request, ask)
             except ArgumentsRefused as wrong:
                 error = wrong
                 return Declined(self._invalid(wrong))
@@ -289,17 +289,17 @@ class Runner:
         except BaseException as raised:
             error = raised
             pause_s = self._pause_after(function, ask, raised)
-            if isinstance(raised, RetryAfter) and ask is not None and ask.is_in_step:
+            if isinstance(raised, RetryAfter) and ask.is_in_step:
                 return Declined(as_body(Answer(RETRY_AFTER, raised.seconds, self.running, rate_limit_s=pause_s)))
-            if ask is not None and ask.wants_traceback:
+            if ask.wants_traceback:
                 WANTS_TRACEBACK.set(request)
             raise
         finally:
             metrics.record(self._clock() - began, has_failed)
-            if ask is not None and ask.is_in_job:
+            if ask.is_in_job:
                 self._job_calls += not isinstance(error, NotRun) and pause_s is None
                 self.jobs.end_call(Job(request.sender, function.name))
-            if ask is not None and ask.job:
+            if ask.job:
                 self._end_job_call((request.sender, ask.job))
             if self._on_answered:
                 self._report(function, request, began, ask, value, error)
@@ -312,17 +312,17 @@ class Runner:
     async def _stream(
         self, function: Function, metrics: CallMetrics, request: Request[Any]
     ) -> AsyncGenerator[Any, None]:
-        if (refusal := await self._refusal(function, request)) is not None:
+        ask = _ask_of(request)
+        if (refusal := await self._refusal(function, request.sender, ask)) is not None:
             metrics.refusals += 1
             yield self._refused(function, refusal)
             return
         self._begin(function, request.sender)
         began, has_failed = self._clock(), True
-        ask: Ask | None = None
         error: BaseException | None = None
         try:
             try:
-                ask, call, given = await self._read(function, request)
+                ask, call, given = await self._read(function, request, ask)
             except ArgumentsRefused as wrong:
                 error = wrong
                 yield self._invalid(wrong)
@@ -352,7 +352,7 @@ class Runner:
         except Exception as raised:
             has_failed, error = True, raised
             pause_s = self._pause_after(function, ask, raised)
-            if not (isinstance(raised, RetryAfter) and ask is not None and ask.is_in_step):
+            if not (isinstance(raised, RetryAfter) and ask.is_in_step):
                 raise
             yield [RETRY_AFTER, raised.seconds, pause_s is not None]
         finally:
@@ -366,19 +366,15 @@ class Runner:
         return as_message(body, self._context.peers.get(request.sender))
 
     def _report(
-        self, function: Function, request: Request[Any], began: float, ask: Ask | None, result: Any,
+        self, function: Function, request: Request[Any], began: float, ask: Ask, result: Any,
         error: BaseException | None,
     ) -> None:  # fmt: skip
-        names, arguments = (self.agent.namespace, self.agent.name, function.name), ask and ask.arguments
+        names = self.agent.namespace, self.agent.name, function.name
         for observer in self._on_answered:
-            observer(Answered(*names, request.sender, self._clock() - began, arguments, result, error))
+            observer(Answered(*names, request.sender, self._clock() - began, ask.arguments, result, error))
 
-    async def _read(self, function: Function, request: Request[Any]) -> tuple[Ask, Call, dict[str, Any]]:
+    async def _read(self, function: Function, request: Request[Any], ask: Ask) -> tuple[Ask, Call, dict[str, Any]]:
         """The body, the call, and the arguments for ``function``. Raises ``ArgumentsRefused``, ``NotRun``."""
-        try:
-            ask = msgspec.convert(request.body, Ask)
-        except msgspec.ValidationError as wrong:
-            raise ArgumentsRefused(f"malformed agent call: {wrong}") from None
         SERVES_STEP.set(ask.is_in_step)
         ONCE_CALL_S.set(0.0)
         if ask.is_in_once and not function.is_stream:
@@ -515,9 +511,8 @@ def _saved_by(call: Call) -> Any:
     return saved
 
 
-def _flags(request: Request[Any]) -> Ask:
-    """Return the body of a call that is not accepted yet. A malformed one has no flag set."""
+def _ask_of(request: Request[Any]) -> Ask:
     try:
         return msgspec.convert(request.body, Ask)
-    except msgspec.ValidationError:
-        return Ask(None)
+    except msgspec.ValidationError as wrong:
+        raise BodyRefused(f"malformed agent call: {wrong}") from None
