@@ -92,8 +92,6 @@ class Runner:
         self._is_warm, self._is_healthy = not agent.warmups, True
         self.running = 0  # calls in progress
         self._running: Counter[str] = Counter()  # by function
-        self._job_calls = 0  # calls that have ended: see ``job_progress``
-        self._running_jobs: Counter[tuple[NodeId, int]] = Counter()  # calls in progress, by sender and ``Ask.job``
         self.jobs = JobActivity(context.clock)
         self.rate_limits = RateLimits(self.offer_slots)
         self._reservations = Reservations()
@@ -196,7 +194,7 @@ class Runner:
                 self._reservations.add(function.name, self._clock())
             return reason
         if self._reservations and (reserved := self._reservations.current(self._clock())):
-            has_slot = (sender, ask.job) in self._running_jobs
+            has_slot = Job(sender, function.name, ask.job) in self.jobs.calls
             if ask.is_starved and not has_slot:
                 self._reservations.remove(function.name)
             elif (ask.may_yield or has_slot) and any(self._takes_last_slot(function, name) for name in reserved):
@@ -221,9 +219,9 @@ class Runner:
     def _refused(self, function: Function, reason: str) -> list[Any]:
         """Return the response to a call that is refused."""
         left_s = self.rate_limits.left_s(function.name) or None
-        is_reserved = bool(self._running_jobs) and function.name in self._reservations.current(self._clock())
+        is_reserved = bool(self.jobs.calls) and function.name in self._reservations.current(self._clock())
         answer = Answer(
-            FULL, reason, self.running, job_calls=self._job_calls, rate_limit_s=left_s, is_reserved=is_reserved
+            FULL, reason, self.running, job_calls=self.jobs.finished, rate_limit_s=left_s, is_reserved=is_reserved
         )
         return as_body(answer)
 
@@ -256,6 +254,9 @@ class Runner:
         error: BaseException | None = None
         value = None
         pause_s = None
+        job = Job(request.sender, function.name, ask.job) if ask.is_in_job else None
+        if job is not None:
+            self.jobs.begin_call(job)
 
         def on_thread(ended: asyncio.Future[None]) -> None:
             thread_ends.append(ended)
@@ -267,10 +268,6 @@ class Runner:
             except ArgumentsRefused as wrong:
                 error = wrong
                 return Declined(self._invalid(wrong))
-            if ask.is_in_job:
-                self.jobs.begin_call(Job(request.sender, function.name))
-            if ask.job:
-                self._running_jobs[request.sender, ask.job] += 1
             result = await threads.call(function.call, (), given, on_thread)
             value, is_parts = marked(within_limit(result, "the result"))
             if self._guard is not None:
@@ -296,11 +293,8 @@ class Runner:
             raise
         finally:
             metrics.record(self._clock() - began, has_failed)
-            if ask.is_in_job:
-                self._job_calls += not isinstance(error, NotRun) and pause_s is None
-                self.jobs.end_call(Job(request.sender, function.name))
-            if ask.job:
-                self._end_job_call((request.sender, ask.job))
+            if job is not None:
+                self.jobs.end_call(job, is_finished=not isinstance(error, NotRun) and pause_s is None)
             if self._on_answered:
                 self._report(function, request, began, ask, value, error)
             del error  # its traceback refers to this frame
@@ -399,11 +393,6 @@ class Runner:
         HOLDER.set(None)  # a task on this node may be the caller
         CURRENT_TRY.set(None)
         self.occupy(function.name)
-
-    def _end_job_call(self, job: tuple[NodeId, int]) -> None:
-        self._running_jobs[job] -= 1
-        if not self._running_jobs[job]:
-            del self._running_jobs[job]
 
     # -- life cycle ----------------------------------------------------------------------------------------------------
 

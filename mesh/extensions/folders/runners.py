@@ -94,7 +94,8 @@ async def running_jobs(context: Context, viewer: NodeId) -> list[list[str]]:
     agents = AgentsExtension.of(context.node).host.runners
     visible = [runner for agent, runner in agents.items() if context.rights.may_see(agent.namespace, viewer)]
     found = await asyncio.gather(*(runner.jobs.running() for runner in visible))
-    return sorted([context.members.name_of(job.caller), job.function] for jobs in found for job in jobs)
+    named = {(context.members.name_of(job.caller), job.function) for jobs in found for job in jobs}
+    return sorted(map(list, named))
 
 
 def _latest_push(catalog: Catalog, label: str) -> Head | None:
