@@ -331,8 +331,8 @@ class Caller:
         scores.sort(key=lambda score: usable[score.provider.key][1].is_outdated)
         rows = [
             {"agent": each.provider.key[1], "node": str(each.provider.key[0]), "score": round(each.total, 3),
-             "performance": round(each.performance, 3), "match": round(each.match, 3), "free": round(each.free, 3),
-             "reason": ""}
+             "performance": round(each.performance, 3), "match": round(each.provider.match, 3),
+             "free": round(each.free, 3), "reason": ""}
             for each in scores
         ]  # fmt: skip
         for key, offer in offers.items():
@@ -369,7 +369,7 @@ class Caller:
             providers = self._providers(current or left, selector)
             if len(providers) > COMPARED_MAX:  # the best matches; ties are broken at random
                 providers = nlargest(COMPARED_MAX, providers, key=lambda each: (each.match, self._rng.random()))
-            key = self.balancer.order(providers, self._now(), self._rng)[0].provider.key
+            key = self.balancer.choose(providers, self._now(), self._rng)
         tries.asked.add(key)
         if tries.assignment is not None:
             tries.assignment.assign(left[key])

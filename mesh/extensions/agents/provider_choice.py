@@ -42,7 +42,6 @@ class Score(Generic[K]):
     provider: Provider[K]
     total: float
     performance: float
-    match: float
     free: float
 
 
@@ -105,15 +104,14 @@ class LoadBalancer(Generic[K]):
         scores = [self._score(each, best_ns, now, half_ns) for each in providers]
         return sorted(scores, key=lambda each: (-each.total, repr(each.provider.key)))
 
-    def order(self, providers: Sequence[Provider[K]], now: int, rng: Random) -> list[Score[K]]:
-        """Return the providers in the order in which to try them."""
+    def choose(self, providers: Sequence[Provider[K]], now: int, rng: Random) -> K:
+        """Return the key of the provider to try."""
         scores = self.scores(providers, now)
         best = [each for each in scores if each.total > scores[0].total - NEAR]
-        if len(best) > 1:
-            one, other = rng.sample(range(len(best)), 2)
-            is_better = best[other].total > best[one].total + EQUAL
-            scores.insert(0, scores.pop(other if is_better else one))
-        return scores
+        if len(best) == 1:
+            return best[0].provider.key
+        one, other = rng.sample(best, 2)
+        return (other if other.total > one.total + EQUAL else one).provider.key
 
     def _score(self, provider: Provider[K], best_ns: float, now: int, half_ns: int) -> Score[K]:
         performance = free = 1.0
@@ -126,7 +124,7 @@ class LoadBalancer(Generic[K]):
         weights = self.weights
         whole = weights.performance + weights.match + weights.free
         total = (weights.performance * performance + weights.match * provider.match + weights.free * free) / whole
-        return Score(provider, total, performance, provider.match, free)
+        return Score(provider, total, performance, free)
 
     def _freshness(self, since_ns: int, now: int, half_ns: int = HALF_LIFE_NS) -> float:
         return float(0.5 ** (max(0, now - since_ns) / half_ns))

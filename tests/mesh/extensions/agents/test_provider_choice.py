@@ -55,7 +55,7 @@ def test_many_callers_do_not_all_choose_the_same() -> None:
         balancer = LoadBalancer[str]()
         for key, ms in (("a", 10.0), ("b", 10.5), ("c", 11.0)):
             seen(balancer, key, ms, at=SECOND)
-        chosen[balancer.order([Provider(key) for key in "abc"], SECOND, Random(seed))[0].provider.key] += 1
+        chosen[balancer.choose([Provider(key) for key in "abc"], SECOND, Random(seed))] += 1
     assert max(chosen.values()) < 80 and len(chosen) >= 2
 
 
@@ -66,7 +66,7 @@ def test_a_slow_provider_loses_its_share_and_gets_it_back() -> None:
         nonlocal now
         taken = Counter()
         for _ in range(calls):
-            key = balancer.order([Provider("a"), Provider("b")], now, rng)[0].provider.key
+            key = balancer.choose([Provider("a"), Provider("b")], now, rng)
             taken[key] += 1
             now += int(ms[key] * 1e6)
             seen(balancer, key, ms[key], at=now)
@@ -82,7 +82,7 @@ def test_who_calls_rarely_mostly_gets_the_fast_one_and_tries_the_slow_one_again(
     balancer, rng, taken = LoadBalancer[str](), Random(1), Counter[str]()
     for minute in range(1, 201):
         now = minute * 60 * SECOND
-        key = balancer.order([Provider("fast"), Provider("slow")], now, rng)[0].provider.key
+        key = balancer.choose([Provider("fast"), Provider("slow")], now, rng)
         taken[key] += 1
         seen(balancer, key, {"fast": 10, "slow": 100}[key], at=now)
     assert 10 < taken["slow"] < 50
@@ -92,15 +92,18 @@ def test_who_calls_rarely_mostly_gets_the_fast_one_and_tries_the_slow_one_again(
     st.lists(st.tuples(st.sampled_from("abcd"), st.floats(0.1, 1e4), st.booleans(), st.integers(0, 99)), max_size=30),
     st.integers(0, 10**6),
 )
-def test_an_order_has_everybody_once_with_scores_from_0_to_1(history, seed) -> None:
+def test_each_provider_has_one_score_from_0_to_1_and_one_near_the_best_is_chosen(history, seed) -> None:
     balancer, now = LoadBalancer[str](), SECOND
     for key, ms, succeeded, running in history:
         now += SECOND
         seen(balancer, key, ms, succeeded=succeeded, at=now, running=running)
-    order = balancer.order([Provider(key, limit=50) for key in "abcd"], now, Random(seed))
-    assert sorted(each.provider.key for each in order) == list("abcd")
-    assert all(0 <= part <= 1 + 1e-9 for each in order for part in (each.total, each.performance, each.free))
-    assert balancer.order([Provider(key, limit=50) for key in "abcd"], now, Random(seed)) == order
+    providers = [Provider(key, limit=50) for key in "abcd"]
+    scores = balancer.scores(providers, now)
+    assert sorted(each.provider.key for each in scores) == list("abcd")
+    assert all(0 <= part <= 1 + 1e-9 for each in scores for part in (each.total, each.performance, each.free))
+    chosen = balancer.choose(providers, now, Random(seed))
+    assert chosen == balancer.choose(providers, now, Random(seed))
+    assert chosen in [each.provider.key for each in scores if each.total > scores[0].total - 0.1]
 
 
 def test_weights_are_checked() -> None:
