@@ -64,6 +64,17 @@ class ChildProcess:
         else:
             self._send(signal.SIGTERM)
 
+    async def stop(self, timeout_s: float) -> bool:
+        """``request_stop``, and kill the process after ``timeout_s``. Returns at its end, whether it ended in time."""
+        self.request_stop()
+        try:
+            await asyncio.wait_for(self.process.wait(), timeout_s)
+        except TimeoutError:
+            self.kill()
+            await self.process.wait()
+            return False
+        return True
+
     def end_by(self, number: int) -> None:
         """Send a signal at which the process ends at once. Windows has none, and kills it."""
         if sys.platform == "win32":

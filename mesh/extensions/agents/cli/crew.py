@@ -88,7 +88,8 @@ class Member:
             await asyncio.shield(printing)  # it continues while the process stops
             return await process.wait()
         finally:
-            await self._stop(child)
+            if not await child.stop(self.stop_timeout_s):
+                self._say(f"has not stopped within {self.stop_timeout_s:g} s, and is killed")
             await asyncio.wait([printing], timeout=LAST_LINES_S)
             printing.cancel()
 
@@ -108,18 +109,6 @@ class Member:
                 return await output.readline()
             except ValueError:
                 self._say(f"(a part of a line of over {LINE_BYTES_MAX >> 20} MiB is left out)")
-
-    async def _stop(self, child: ChildProcess) -> None:
-        """Ask the process to stop, and kill it if it takes longer than a graceful stop can."""
-        child.request_stop()
-        process = child.process
-        try:
-            async with asyncio.timeout(self.stop_timeout_s):
-                await process.wait()
-        except TimeoutError:
-            self._say(f"has not stopped within {self.stop_timeout_s:g} s, and is killed")
-            self.kill()
-            await process.wait()
 
     def reload(self) -> None:
         """Let the process read its configuration again."""

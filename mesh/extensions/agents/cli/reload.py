@@ -118,7 +118,8 @@ class Supervisor:
                 if not restarts:
                     report_stopping(self._stop_timeout_s)
             finally:
-                await self._stop(self._child)
+                if not await self._child.stop(self._stop_timeout_s):
+                    complain(f"the node has not stopped within {self._stop_timeout_s:g} s, and is killed")
             if not restarts or self.over.is_set():
                 return self.exit_code(self._child.process)
 
@@ -131,15 +132,6 @@ class Supervisor:
         finally:
             restart.cancel()
             signal.cancel()
-
-    async def _stop(self, child: ChildProcess) -> None:
-        child.request_stop()
-        try:
-            await asyncio.wait_for(child.process.wait(), self._stop_timeout_s)
-        except TimeoutError:
-            complain(f"the node has not stopped within {self._stop_timeout_s:g} s, and is killed")
-            child.kill()
-            await child.process.wait()
 
     def _force(self, number: int) -> None:
         if self._child is not None:
