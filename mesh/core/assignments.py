@@ -1,81 +1,104 @@
-"""Prevents a lost update when one thread assigns a table's record while another has an ``edit`` of it open.
+"""Prevents a lost update when one thread reads and assigns a table's record while another has an ``edit`` of it open.
 
-Readers do not wait for an edit, so the thread may have read the record before the edit was written. Its assignment is
-therefore applied like ``save``, based on the record at the time of the call. A deliberate reset looks the same, and is
-then not stored as it was assigned, so a warning is logged.
+Readers wait only for a short edit. So a thread may read the old record during a long one, and its assignment would then
+undo the edit. That assignment is applied like ``save``, or refused if both have changed one value. An assignment of a
+record that the thread has not read during the edit replaces it, however long it has waited.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+import threading
+from collections.abc import Callable, Hashable, Iterator
 from functools import partial
 from typing import Any
 
 from gossamer.crdt import InvalidValue, Table
 from gossamer.crdt.core.value import Value
-from gossamer.crdt.tables.edits import is_same
+from gossamer.crdt.tables.edits import is_equal, is_same
 from gossamer.crdt.tables.reading import ABSENT
-from gossamer.mesh.base.callbacks import log
-from gossamer.mesh.core.atomic_blocks import EditIsOpen
+from gossamer.crdt.tables.shape import Shape
+from gossamer.mesh.core.atomic_blocks import EditIsOpen, reads_during_edit, require_no_edit
 
 
 def with_assignment_merged(table: Table[Any], call: partial[Any]) -> partial[Any]:
-    """Return ``call``, wrapped in an ``Assignment`` if it assigns records of ``table``."""
+    """Return ``call``, wrapped if it reads or assigns records of ``table``. Call it in the thread of the caller."""
     arguments = (*call.args, *call.keywords.values())
+    reader = (threading.current_thread(), id(table._doc), table._key)
+    if call.func in (table.__getitem__, table.get):
+        return partial(_read, reader, call.args[:1], call)
+    if call.func in (table.select, table.where, table.values, table.items):
+        return partial(_read, reader, (None,), call)
     if call.func == table.__setitem__:
-        return partial(Assignment(table, call, [arguments]))
+        return partial(Assignment(table, reader, call, [arguments]))
     # An iterator is consumed after the wait, and may read the edit's result. Merging would then count that twice.
     if call.func == table.update and arguments and not isinstance(arguments[0], Iterator):
-        return partial(Assignment(table, call, arguments[0]))
+        return partial(Assignment(table, reader, call, arguments[0]))
     return call
+
+
+def _read(reader: Hashable, ids: tuple[Any, ...], call: Callable[[], Any]) -> Any:
+    """On the loop: note that ``call`` has read these records. None stands for any record of the table."""
+    result = call()
+    reads_during_edit(reader).update(ids)
+    return result
 
 
 class Assignment:
     """A ``call`` that assigns ``records``. It runs on the loop, and again each time it has raised ``EditIsOpen``."""
 
-    def __init__(self, table: Table[Any], call: Callable[[], None], records: Any) -> None:
+    def __init__(self, table: Table[Any], reader: Hashable, call: Callable[[], None], records: Any) -> None:
         self._table = table
+        self._reader = reader
         self._call = call
         self._records = records
-        self._bases: dict[str, Value] | None = None  # the stored records at the first try, if that had to wait
+        self._bases: dict[str, Value] | None = None  # once it has had to wait: the records that its thread had read
 
     def __call__(self) -> None:
         if self._bases is not None:
             self._merge(self._bases)
             return
         try:
+            require_no_edit()  # also if it equals the stored record, since the edit may change that
             self._call()
         except EditIsOpen:
             self._records = dict(self._records)
-            self._bases = {id: self._table._rows.get(id) for id in self._records}
+            read = reads_during_edit(self._reader)
+            self._bases = {id: self._table._rows.get(id) for id in self._records if id in read or None in read}
             raise
 
     def _merge(self, bases: dict[str, Value]) -> None:
         table = self._table
         with table._doc.bulk():  # raises before any write if the next edit is open already
-            changed = [id for id, base in bases.items() if not is_same(base, table._rows.get(id))]
-            merged = {id: self._save(id, bases[id]) for id in changed}
+            changed = {id: base for id, base in bases.items() if not is_same(base, table._rows.get(id))}
+            for id, base in changed.items():
+                self._require_mergeable(id, base)
+            for id, base in changed.items():
+                table.save(id, self._records[id], base=table._record(id, base))
             # Unlike a save, this also creates records, and stores the fields that they lack.
-            table.update(self._records | merged)
-        if changed:
-            log.warning(
-                "an assignment in %r has waited for an `edit`, and %.200s changed meanwhile, so a part of either "
-                "write may be lost: read and assign the record in one `transaction()`",
-                table,
-                ", ".join(map(repr, changed)),
-            )
+            table.update(self._records | {id: table[id] for id in changed})
 
-    def _save(self, id: str, base: Value) -> Any:
-        """Merge the record with the stored one, which has changed during the wait. Returns the record to assign."""
-        table = self._table
-        record = self._records[id]
-        now = table._rows.get(id)
-        if base is ABSENT or now is ABSENT:
-            return record
-        try:
-            base_record = table._model.record(base)
-            table._model.record(now)
-        except InvalidValue:
-            return record  # an assignment is the way to repair a record that does not fit
-        table.save(id, record, base=base_record)
-        return table[id]
+    def _require_mergeable(self, id: str, base: Value) -> None:
+        model = self._table._model
+        now = self._table._rows.get(id)
+        assigned = model.checked_as(id, self._records[id], former=lambda: now)
+        if ABSENT in (base, now) or _overlaps(model.shape, model.normalised(base), model.normalised(now), assigned):
+            raise InvalidValue(
+                "an `edit` has changed this record since it was read, and the assignment would undo that: use `edit`, "
+                "or read and assign the record in one `transaction()`"
+            ).detached(self._table._key, id)
+
+
+def _overlaps(shape: Shape, base: Value, one: Value, other: Value) -> bool:
+    """Whether both versions differ from ``base`` in a place where a merge may keep only one of them."""
+    if is_equal(shape, base, one) or is_equal(shape, base, other):
+        return False
+    kinds = {shape.kind_for(version) for version in (base, one, other)}
+    if kinds == {"map"}:
+        return any(
+            _overlaps(shape.at(key), base.get(key, ABSENT), one.get(key, ABSENT), other.get(key, ABSENT))
+            for key in base | one | other
+        )
+    if kinds == {"list"} and shape.entries is not None:
+        # Appended items are independent. Any other pair of edits may meet in one item.
+        return not any(is_equal(shape, base, version[: len(base)]) for version in (one, other))
+    return "register" in kinds

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from contextlib import AbstractContextManager, ExitStack, suppress
 from functools import partial
 from queue import Empty, SimpleQueue
@@ -61,6 +61,7 @@ class OpenEdit:
 
     def __init__(self, thread: LoopThread) -> None:
         self.owner = threading.current_thread()
+        self.reads: dict[Hashable, set[str | None]] = {}  # see ``reads_during_edit``
         self._thread = thread
         self._blocks: set[object] = set()
         self._waiters: list[Reply[None]] = []  # one for each write that has met this edit
@@ -216,6 +217,12 @@ def require_no_edit(own: OpenEdit | None = None) -> None:
     edit = _OPEN.get(asyncio.get_running_loop())
     if edit is not None and edit is not own:
         raise EditIsOpen(edit)
+
+
+def reads_during_edit(reader: Hashable) -> set[str | None]:
+    """On the loop: the set in which ``reader`` notes what it reads until the open edit ends. Without one, it is new."""
+    edit = _OPEN.get(asyncio.get_running_loop())
+    return set() if edit is None else edit.reads.setdefault(reader, set())
 
 
 def without_writes(doc: Document, call: Callable[[], Any]) -> Any:

@@ -137,33 +137,33 @@ def test_an_assignment_that_has_waited_keeps_the_edit(products, pool, waiting, a
 
 
 @pytest.mark.parametrize("price", [5, 6, 7], ids=["reset", "same", "overwrite"])
-@pytest.mark.parametrize("edited", ["", "c", "a", "ab"])
-def test_a_waiting_assignment_warns_once_if_its_records_have_changed(products, pool, waiting, caplog, edited, price):
-    products.update(dict.fromkeys("bcd", Product()))
-    with products.edit("d"):
-        assigning = pool.submit(products.update, dict.fromkeys(["a", "b", "new"], Product(price=price)))
-        waiting.wait()
-        for id in edited:
-            with products.edit(id) as product:
-                product.price = 6
-    assigning.result()
-    assert products["a"].price == (6 if price == 5 and "a" in edited else price)
-    warnings = [message for message in caplog.messages if "an assignment" in message]
-    named = [{id for id in products if repr(id) in warning} for warning in warnings]
-    assert named == ([set(edited)] if "a" in edited else [])
+def test_an_assignment_without_a_read_replaces_the_record_after_a_long_edit(products, pool, waiting, caplog, price):
+    def reset():
+        products.get("other")
+        products["a"] = Product(price=price)
 
-
-def test_an_assignment_that_is_invalid_together_with_the_edit_raises(products, pool, waiting):
     with products.edit("a") as product:
-        assigning = pool.submit(products.update, {"new": Product(), "a": Product(discount=4)})
+        assigning = pool.submit(reset)
+        waiting.wait()
+        product.price = 6
+        product.stock += 1
+    assigning.result()
+    assert (products["a"], caplog.messages) == (Product(price=price), [])
+
+
+@pytest.mark.parametrize("read", [lambda table: table["a"], lambda table: table.where(title="tea")["a"]])
+@pytest.mark.parametrize(("fields", "error"), [({"discount": 4}, "exceeds"), ({"price": 3}, "would undo")])
+def test_an_assignment_that_conflicts_with_the_edit_raises(products, pool, waiting, read, fields, error):
+    with products.edit("a") as product:
+        assigning = pool.submit(lambda: products.update({"new": Product(), "a": replace(read(products), **fields)}))
         waiting.wait()
         product.price = 3
-    with pytest.raises(InvalidValue, match="exceeds"):
+    with pytest.raises(InvalidValue, match=error):
         assigning.result()
     assert dict(products.items()) == {"a": Product(price=3)}
 
 
-def test_an_assignment_that_has_waited_replaces_what_it_cannot_merge_with(node, products, pool, waiting, caplog):
+def test_an_assignment_that_has_waited_replaces_records_in_any_state(node, products, pool, waiting):
     products.update({"deleted": Product(), "spoiled": Product()})
     records = dict.fromkeys(["deleted", "spoiled", "created", "absent"], Product("milk"))
     with products.edit("a"):
@@ -174,7 +174,6 @@ def test_an_assignment_that_has_waited_replaces_what_it_cannot_merge_with(node, 
         products["created"] = Product(price=9)
     assigning.result()
     assert dict(products.items()) == {"a": Product(), **records}
-    assert "'deleted', 'spoiled', 'created' changed" in caplog.text
 
 
 def test_short_edits_are_atomic_beside_threads_and_handlers(node, cards, pool, monkeypatch):
