@@ -634,6 +634,8 @@ class Index:
         table = self._prepared(doc) if self._backlog.is_all_stale else self.table
         definition = self._definition + WITH_SCANNED * bool(table.summary.scanned)
         definition += WITH_KEYLESS * bool(table.summary.keyless)
+        if isinstance(self.model, Model) and self.model.has_made_defaults:
+            definition = b""  # a factory may give other values in a later process. The signature allows for that
         notes = {"summary": _encode(table.summary), "definition": definition, "signature": b""}
         if self.is_saved:
             if self._signature is not None:

@@ -108,6 +108,11 @@ class Model:
         self._checks_batches = self._reads_batches and all(map(_has_only_scalars, self.forms.values()))
         self._defaults = UnstableDefaults(converter, self.converted) if converter.has_factories else None
 
+    @property
+    def has_made_defaults(self) -> bool:
+        """Whether a ``default_factory`` has supplied a field that a stored record lacked."""
+        return self._defaults is not None and self._defaults.were_made
+
     def plain(self, record: Any, sources: Sources) -> Value:
         """The plain form of a record, with all its fields. Adds to ``sources``."""
         plain = stored_form(record)

@@ -1,7 +1,8 @@
 """Hashes the code that computes an index, so that a stored index is not used after that code has changed.
 
-The hash covers the fields of the model and the source of its module. A validator or a factory may depend on anything,
-such as a setting or a data file, so the rows of a model that has one are built again at each start.
+The hash covers the fields of the model and the source of its module. A validator may depend on anything, such as a
+setting or a data file, so the rows of a model that has one are built again at each start. So may a default factory, but
+that runs only for a record that lacks its field, which ``Index`` notices.
 """
 
 from __future__ import annotations
@@ -24,14 +25,13 @@ from gossamer.mesh.base.own_code import is_own_code
 VERSION = b"2"  # raise it when the rows of an index change, or the rules by which records are read
 # Added for a model with ``date | datetime``. Stored indexes without it may have one as the other.
 DATE_UNION_VERSION = b".2"
+# Added for a model with a default factory. Stored indexes without it may have values that the factory has made.
+FACTORY_VERSION = b".3"
 
 
 def has_own_code(model: PlainModel) -> bool:
-    """Whether reading a record runs code of the application: a validator, a factory or a registered type."""
-    if not isinstance(model, Model):
-        return False
-    structures = [form.cls for form in model.all_forms if form.kind in ("structure", "model")]
-    return not outline_of(model).is_complete or any(map(factories_of, structures))
+    """Whether reading any record may run code of the application, such as a validator or a registered type."""
+    return isinstance(model, Model) and not outline_of(model).is_complete
 
 
 def definition_of(model: PlainModel) -> bytes:
@@ -51,6 +51,8 @@ def _hash_of(model: PlainModel) -> bytes:
     version = VERSION
     if any(map(is_date_union, model.all_forms)):
         version += DATE_UNION_VERSION
+    if any(factories_of(form.cls) for form in model.all_forms if form.kind in ("structure", "model")):
+        version += FACTORY_VERSION
     return hashlib.sha256(version + outline.encode() + b"".join(digests)).digest()
 
 

@@ -138,6 +138,24 @@ async def test_a_new_field_and_a_new_index_make_few_rows_again(tmp_path, read_id
     assert "s7" in read_ids and len(read_ids) < 100
 
 
+@pytest.mark.parametrize("is_stored", [True, False])
+async def test_rows_outlast_a_restart_unless_a_factory_has_made_their_keys(tmp_path, read_ids, is_stored):
+    rate = 7
+    model = make_dataclass("Taxed", [("tax", int, field(default_factory=lambda: rate))], bases=(Sale,))
+    async with node_in(tmp_path) as node:
+        sales = node.table("sales", model, index="tax")
+        sales.update({f"s{number}": model("a", number) for number in range(700)})
+        if not is_stored:
+            node.table("sales", Sale)["older"] = Sale("a", 1)
+        await settled(node)
+        assert sales.count({"tax": 7}) == len(sales)
+    rate = 9
+    read_ids.clear()
+    async with node_in(tmp_path) as node:
+        assert [*node.table("sales", model, index="tax").select({"tax": 9})] == ([] if is_stored else ["older"])
+    assert (len(read_ids) < 100) == is_stored
+
+
 async def test_a_model_begins_with_the_rows_of_one_that_is_in_use(tmp_path, read_ids):
     async with node_in(tmp_path) as node:
         sales = node.table("sales", Sale, index="till")
