@@ -35,13 +35,14 @@ from gossamer.crdt.core.value import Value
 from gossamer.crdt.engine.paging import is_large
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.tables.cells import HASHED
+from gossamer.crdt.tables.change_log import ChangeLog
 from gossamer.crdt.tables.flat import plain_record, plain_records, search_blocks, stored_ids
 from gossamer.crdt.tables.index_backlog import Backlog, Positions
 from gossamer.crdt.tables.mirror import Mirror
 from gossamer.crdt.tables.model import Model, PlainModel
 from gossamer.crdt.tables.query import ALL, Query
 from gossamer.crdt.tables.reading import ABSENT, ids_in, maps_of
-from gossamer.crdt.tables.unfit import UnfitLog
+from gossamer.crdt.tables.unfit import UnfitLog, is_strict, query_error
 from gossamer.crdt.types.map import MapStore
 
 if TYPE_CHECKING:
@@ -92,6 +93,7 @@ class Index:
         self.key = key
         self.model = model
         self.unfit = UnfitLog(key)
+        self.changes = ChangeLog()
         self.on_behind: Callable[[], None] | None = None  # called when there is enough work for a step
         self.on_change: Callable[[], None] | None = None  # called once, when its rows may no longer be as they were
 
@@ -126,6 +128,7 @@ class Index:
         if id is not None:
             self.invalidate_all((id,))
             return
+        self.changes.reset()
         self._detach_views()
         self._backlog.forget_loaded()
         if self.table is not None:
@@ -135,6 +138,7 @@ class Index:
                 self.on_behind()
 
     def invalidate_all(self, ids: Sequence[str]) -> None:
+        self.changes.add(ids)
         self._detach_views()
         self._backlog.take_loaded(ids)
         if self.table is None:
@@ -160,6 +164,7 @@ class Index:
     def follow(self, doc: DocumentWriter, former: DocumentWriter) -> None:
         """Note what differs in ``doc``, which has replaced the document ``former``."""
         with self.mirror.lock:
+            self.changes.reset()
             self._detach_views()
             self._backlog.forget_loaded()
             if self.table is not None:
@@ -411,6 +416,18 @@ class Index:
 
     def count_invalid(self, doc: DocumentWriter) -> int:
         return self._answer(doc, lambda table: table.summary.invalid)
+
+    def count_left_out(self, doc: DocumentWriter, strict: bool | None) -> int:
+        """Return how many records a query would leave out. It logs them, or raises for a strict table."""
+        count = self.count_invalid(doc)
+        if count and is_strict(self.model, strict):
+            # If the first one fits by now, the others need another try too.
+            for id, error in (self.invalid(doc, limit=1) or self.invalid(doc)).items():
+                raise query_error(self.key, id, error)
+            return self.count_invalid(doc)
+        if count:
+            self.unfit.report()
+        return count
 
     def invalid(self, doc: DocumentWriter, limit: int | None = None) -> dict[str, InvalidValue]:
         """The first records that do not fit the model, each with its error, by id."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from decimal import Decimal
 from types import NoneType
@@ -32,6 +32,7 @@ class SqlResult(NamedTuple):
     columns: tuple[str, ...]
     rows: list[tuple[Cell, ...]]
     left_out: dict[str, int]
+    fields_read: Mapping[str, tuple[str, ...]]  # by table
 
 
 def shaped_rows(columns: Sequence[str], rows: Sequence[Sequence[Cell]], returns: Any = None) -> list[Any]:

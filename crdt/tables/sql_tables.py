@@ -31,7 +31,7 @@ class TableModel(NamedTuple):
 
     model: Model | OutlinedModel
     index: tuple[str, ...] = ()  # type: ignore[assignment]
-    is_strict: bool = False
+    strict: bool | None = None
 
 
 class Column(NamedTuple):

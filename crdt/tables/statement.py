@@ -8,6 +8,7 @@ and so it cannot name any table of the mirror.
 from __future__ import annotations
 
 import marshal
+import re
 import sqlite3
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -37,6 +38,7 @@ _TABLE_FUNCTIONS = ("json_each", "json_tree")
 _NO_LIMIT = (1 << 31) - 1  # SQLite lowers it to its own
 _SCHEMA_PAGE = 1  # the root of `sqlite_master`
 _DAMAGE = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
+_IMPLICIT_JOIN = re.compile(r"\b(using|natural)\b", re.IGNORECASE)  # SQLite does not report the columns that it reads
 _READ_ONLY = "A statement must be one SELECT, and cannot write"
 
 Fields = Mapping[str, tuple[str, ...]]  # the names of the fields, by the key of their table
@@ -48,6 +50,7 @@ class Checked(NamedTuple):
     text: str
     tables: tuple[str, ...]
     value_bytes_max: int
+    fields_read: Fields  # those on which its result may depend
 
 
 class MirrorDamaged(Exception):
@@ -85,7 +88,9 @@ def check(text: str, parameters: int, fields: Fields) -> Checked:
     if any((key, "ROWID") in read and "ROWID" not in fields[key] for key in named):  # some builds would give NULL
         raise InvalidValue(f"no such column: rowid. {_known(fields, named, obstacles)}")
     tables = tuple(key for stub, key in stubs.items() if any(table == stub for table, _ in read))
-    return Checked(text, tables, min(VALUE_BYTES_MAX, ROW_BYTES_MAX // width))
+    may_read_all = _IMPLICIT_JOIN.search(text) is not None
+    fields_read = {key: tuple(name for name in fields[key] if may_read_all or (key, name) in read) for key in tables}
+    return Checked(text, tables, min(VALUE_BYTES_MAX, ROW_BYTES_MAX // width), fields_read)
 
 
 def _refuse_named_parameters(empty: Connection, text: str) -> None:

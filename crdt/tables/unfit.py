@@ -1,4 +1,4 @@
-"""Logs warnings about a table's data: invalid records that queries skip, and list items that need an id."""
+"""Reports faults in a table's data: records that do not fit the model, and list items that need an id."""
 
 from __future__ import annotations
 
@@ -6,10 +6,25 @@ from collections.abc import Hashable
 
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.tables import host
+from gossamer.crdt.tables.model import Model, PlainModel
 
 # The most warnings for one table. A cause is an error message and its field. The message of a validator may contain
 # the value, so without a limit each record could log a warning.
 CAUSES_MAX = 10
+
+
+def is_strict(model: PlainModel, strict: bool | None) -> bool:
+    """Whether queries raise for a record that does not fit. ``strict`` is the argument of ``table``."""
+    from gossamer.crdt.tables.outline import has_validators
+
+    return isinstance(model, Model) and has_validators(model) if strict is None else strict
+
+
+def query_error(key: str, id: str, error: InvalidValue) -> InvalidValue:
+    """The error that a query of a strict table raises for the record ``id``."""
+    wrong = InvalidValue(f"{error.rule}. `invalid()` lists such records, and with `strict=False` queries skip them")
+    wrong.path = (key, id, *error.path)
+    return wrong
 
 
 class UnfitLog:

@@ -25,6 +25,7 @@ class SqlAnswer:
     seen: list[str] | None = None  # a request with this waits for the next result
     left_out: dict[str, int] = field(default_factory=dict)  # how many records do not fit the model, by table
     unchecked: list[str] = field(default_factory=list)  # the tables whose model has rules that the member lacks
+    fields_read: dict[str, list[str]] = field(default_factory=dict)  # by table; a member of 0.8 omits them
     why_empty: str | None = None  # a warning about a private space whose other members are offline
 
     def take(self, item: dict[str, Any] | bytes | None) -> None:
@@ -37,6 +38,7 @@ class SqlAnswer:
             self.seen = item["seen"]
             self.left_out = item["left_out"]
             self.unchecked = item["unchecked"]
+            self.fields_read = item.get("fields_read", {})
             self.why_empty = item.get("why_empty")
 
     def warnings(self) -> Iterator[tuple[tuple[str, str], str]]:

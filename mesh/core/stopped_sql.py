@@ -48,7 +48,7 @@ def run_statement(doc: Document, statement: str, models: Mapping[str, TableModel
             raise StorageFault(f"cannot copy the tables for SQL ({failed}); {remedy}") from None
         cleanup.callback(snapshot.connection.close)
         columns, rows = _run(snapshot, views, checked)
-        return SqlResult(columns, rows, {index.key: index.count_invalid(doc) for index in indexes})
+        return SqlResult(columns, rows, {index.key: index.count_invalid(doc) for index in indexes}, checked.fields_read)
 
 
 def _snapshot(

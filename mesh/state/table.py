@@ -46,7 +46,7 @@ class Table(crdt.Table[Record], Generic[Record]):
         index: str | Iterable[str],
         watchable: Callable[[], Replica],
         name_of: Callable[[str], str] = str,
-        strict: bool = False,
+        strict: bool | None = None,
         trash: bool | None = None,
     ) -> None:
         super().__init__(doc, key, model, index, strict, trash)
@@ -61,9 +61,9 @@ class Table(crdt.Table[Record], Generic[Record]):
     def watch(self) -> TableWatch[Record]:
         """Return an async iterator of the changes from now on.
 
-        A change in which neither version fits the model is delivered only in a ``strict`` table; other tables log it.
+        A change in which neither version fits the model is delivered only with ``strict=True``; other tables log it.
         """
-        return TableWatch(self._watchable(), self._key, self._model, self._is_strict)
+        return TableWatch(self._watchable(), self._key, self._model, bool(self._strict))
 
     def _blocking_expire(self, do: Callable[..., Any], /, *, before: str | datetime) -> int:
         """The blocking form lets the node work between the parts of a long expiry."""

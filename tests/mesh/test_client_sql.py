@@ -147,7 +147,7 @@ def test_a_statement_sees_stored_values_and_warns_once_where_they_may_differ(wor
     with caplog.at_level(logging.WARNING, "gossamer"):
         shop.run(client.sql(STOCK))
         assert not caplog.messages
-        client.table("products", Shouted)
+        client.table("products", Shouted, strict=False)
         shop.members[0].node.map("products").map("y")["size"] = "huge"
         for _ in range(2):
             assert shop.run(client.sql("SELECT title, note FROM products")) == [{"title": "tea", "note": "none"}]

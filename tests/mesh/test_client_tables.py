@@ -99,7 +99,8 @@ def test_queries_equal_those_in_plain_python_also_beside_records_that_do_not_fit
     with World(seed=seed) as world:
         shop = Shop(world)
         node = shop.members[0].node
-        remote = shop.host.node.table("sales", model, index=rng.sample(list(VALUES), rng.choice([0, 3, 11])))
+        indexed = rng.sample(list(VALUES), rng.choice([0, 3, 11]))
+        remote = shop.host.node.table("sales", model, index=indexed, strict=False)
         ids = [str(number) for number in range(30)]
         for _ in range(4):
             for id in rng.sample(ids, 12):
@@ -214,7 +215,7 @@ def test_a_query_fetches_only_the_records_that_lack_one_of_its_fields(world):
     fetched = []
     shop = Shop(world)
     shop.run(shop.products.update({str(number): Product(f"p{number}", number) for number in range(20)}))
-    noted = shop.host.node.table("products", Noted, index="note")
+    noted = shop.host.node.table("products", Noted, index="note", strict=False)
 
     def select(*where, **options):
         fetched.clear()

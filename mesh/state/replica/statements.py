@@ -190,7 +190,7 @@ class Statements:
                 on_snapshot(checked.tables)
             work = partial(self._execute, job, views, checked, parameters)
             columns, rows = await self._in_thread(job, work, indexes[0].mirror.give_back if indexes else None)
-            return SqlResult(columns, rows, left_out)
+            return SqlResult(columns, rows, left_out, checked.fields_read)
 
         return await self._retry_after_damage(attempt)
 
@@ -250,7 +250,8 @@ class Statements:
         """Give ``job`` a slot and a snapshot. Returns the tables' indexes, views and numbers of unfit records."""
         indexes = await self._take_slot_when_ready(job, tables)
         try:
-            left_out = {index.key: self._count_unfit(index, tables[index.key]) for index in indexes}
+            doc = self._state.doc
+            left_out = {index.key: index.count_left_out(doc, tables[index.key].strict) for index in indexes}
             job.snapshot, views = self._snapshot(indexes)
         except BaseException:
             job.release_slot()
@@ -322,16 +323,6 @@ class Statements:
             index.require_all_columns()
             self._indexes.open(index)
         return indexes
-
-    def _count_unfit(self, index: Index, given: TableModel) -> int:
-        """Return how many records do not fit the model. It logs them, or raises for a strict table."""
-        count = index.count_invalid(self._state.doc)
-        if count and given.is_strict:
-            for id, error in index.invalid(self._state.doc, limit=1).items():
-                raise error.detached(index.key, id)
-        elif count:
-            index.unfit.report()
-        return count
 
     def _snapshot(self, indexes: list[Index]) -> tuple[Snapshot, dict[str, str]]:
         """Return the present state of ``indexes``, and a view for each."""

@@ -1,8 +1,8 @@
-"""A validator needs a list that is not loaded yet. Right: the program gets its exception, and later the whole sum."""
+"""A validator needs a list that is not loaded yet. Right: the query raises, and later the whole sum."""
 
 import attrs
 
-from gossamer.crdt import Document
+from gossamer.crdt import Document, InvalidValue
 
 CURRENCIES = {"EUR"}
 
@@ -27,6 +27,7 @@ sales["1"] = Sale("EUR")
 CURRENCIES.clear()
 try:
     raise AssertionError(sales.sum("cents"))
-except UnknownCurrency:
+except InvalidValue as wrong:
+    assert "UnknownCurrency: EUR" in str(wrong)
     CURRENCIES.add("EUR")
 assert sales.sum("cents") == 1
