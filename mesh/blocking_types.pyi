@@ -475,7 +475,7 @@ class BlockingNode:
         model: type[Record],
         *,
         index: str | Iterable[str] = ...,
-        strict: bool = False,
+        strict: bool | None = None,
         trash: bool | None = None,
     ) -> BlockingTable[Record]: ...
     @overload
@@ -820,7 +820,7 @@ class BlockingClient:
         model: type[Record_],
         *,
         index: str | Iterable[str] = ...,
-        strict: bool = False,
+        strict: bool | None = None,
         trash: bool | None = None,
         space: str = "main",
     ) -> BlockingClientTable[Record_]: ...
@@ -1005,7 +1005,7 @@ class BlockingSpace:
         model: type[Record],
         *,
         index: str | Iterable[str] = ...,
-        strict: bool = False,
+        strict: bool | None = None,
         trash: bool | None = None,
     ) -> BlockingTable[Record]: ...
     @overload
