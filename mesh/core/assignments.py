@@ -7,7 +7,6 @@ record that the thread has not read during the edit replaces it, however long it
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Hashable, Iterator
 from functools import partial
 from typing import Any
@@ -17,13 +16,13 @@ from gossamer.crdt.core.value import Value
 from gossamer.crdt.tables.edits import is_equal, is_same
 from gossamer.crdt.tables.reading import ABSENT
 from gossamer.crdt.tables.shape import Shape
-from gossamer.mesh.core.atomic_blocks import EditIsOpen, reads_during_edit, require_no_edit
+from gossamer.mesh.core.atomic_blocks import EditIsOpen, reader_of, reads_during_edit, require_no_edit
 
 
 def with_assignment_merged(table: Table[Any], call: partial[Any]) -> partial[Any]:
     """Return ``call``, wrapped if it reads or assigns records of ``table``. Call it in the thread of the caller."""
     arguments = (*call.args, *call.keywords.values())
-    reader = (threading.current_thread(), id(table._doc), table._key)
+    reader = reader_of(table._doc, table._key)
     if call.func in (table.__getitem__, table.get):
         return partial(_read, reader, call.args[:1], call)
     if call.func in (table.select, table.where, table.values, table.items):

@@ -219,6 +219,11 @@ def require_no_edit(own: OpenEdit | None = None) -> None:
         raise EditIsOpen(edit)
 
 
+def reader_of(doc: object, key: str) -> Hashable:
+    """Identify the current thread as a reader of the table ``key`` in ``doc``."""
+    return threading.current_thread(), id(doc), key
+
+
 def reads_during_edit(reader: Hashable) -> set[str | None]:
     """On the loop: the set in which ``reader`` notes what it reads until the open edit ends. Without one, it is new."""
     edit = _OPEN.get(asyncio.get_running_loop())
