@@ -86,7 +86,7 @@ def test_a_validator_runs_once_for_each_record_even_beside_an_invalid_one(librar
     model = model_of(library, int, check)
     records = {str(number): model(value=number) for number in range(4)}
     doc = Document("a")
-    table = doc.table("t", model)
+    table = doc.table("t", model, strict=False)
     checked.clear()
     table.update(records)
     assert checked == [0, 1, 2, 3]

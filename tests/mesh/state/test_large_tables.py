@@ -381,7 +381,7 @@ async def test_an_index_is_read_again_only_where_the_table_or_the_model_has_chan
         """The number of records that fit, and how many were read to learn that."""
         module = model(least)
         async with node_in(tmp_path / "data") as node:
-            sales = node.table("sales", module.Sale, index=index)
+            sales = node.table("sales", module.Sale, index=index, strict=False)
             await node.space().ready()
             before = len(module.read)
             assert len(sales) == sales.count({"cents": Range(0, None)})
@@ -414,7 +414,7 @@ async def test_a_validator_that_depends_on_a_setting_hides_no_record(tmp_path, m
     for extra, count in ((3, 400), (0, 700), (2, 500)):
         monkeypatch.setenv("SHOP_EXTRA", str(extra))
         async with node_in(tmp_path / "data") as node:
-            sales = node.table("sales", model().Sale)
+            sales = node.table("sales", model().Sale, strict=False)
             assert len(sales) == len(sales.select()) == count
 
 
@@ -426,7 +426,7 @@ async def test_the_first_query_follows_a_setting_that_affects_only_one_record(tm
         assert len(sales) == 300
     monkeypatch.setenv("SHOP_EXTRA", "1")
     async with node_in(tmp_path / "data") as node:
-        sales = node.table("sales", model().Sale)
+        sales = node.table("sales", model().Sale, strict=False)
         assert len(sales) == 299
 
 

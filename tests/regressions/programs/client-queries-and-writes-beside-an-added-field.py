@@ -23,7 +23,7 @@ class Order:
 
 with Node("shop", listen="127.0.0.1:0", discovery=False) as node, Client(node.addresses) as client:
     node.table("orders", OldOrder).update({str(units): OldOrder(units) for units in range(4)})
-    orders = client.table("orders", Order, index="status")
+    orders = client.table("orders", Order, index="status", strict=False)
     orders.put("2", Order(2, "done"))
     assert list(orders.where(status="open")) == ["1", "3"]
     assert list(orders.select(order="status", limit=2)) == ["2", "1"]
