@@ -117,12 +117,6 @@ def has_all_defaults(outline: TypeOutline) -> bool:
     return has_defaults and all(map(has_all_defaults, (*outline.parts, *(field.type for field in outline.fields))))
 
 
-def has_all_types(outline: TypeOutline) -> bool:
-    """Whether it describes each value. Inside a union, for example, the node cannot tell a decimal from a string."""
-    return outline.kind != "any" and all(map(has_all_types, (*outline.parts, *(it.type for it in outline.fields))))
-
-
-@lru_cache(TYPES_CACHED)
 def has_validators(model: Model) -> bool:
     """Whether a class or an annotation in ``model`` may refuse or change a value by code of its own."""
     metadata: list[Any] = []

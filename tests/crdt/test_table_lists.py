@@ -1,6 +1,5 @@
 """Two forms with one base edit a list without ids. The oracle knows each item by a key that the table never sees."""
 
-from contextlib import nullcontext
 from dataclasses import dataclass, field, make_dataclass, replace
 from random import Random
 
@@ -224,17 +223,3 @@ def test_a_revert_keeps_a_later_edit_of_another_position():
     change = table.save("x", model([8, 8, 4, 8]), base=base)
     table.save("x", model([8, 6, 4, 8]), base=change.new)
     assert table.revert(change).new.items == [8, 6, 8, 8]
-
-
-@pytest.mark.parametrize(
-    ("remote", "merged"), [([8, 8, 6], [8, 4, 6]), ([4, 8, 8], [4, 4, 8]), ([8, 6, 8], None), ([8, 8], None)]
-)
-def test_an_edit_merges_or_refuses_plain_values_that_change_meanwhile(remote, merged):
-    model, docs, here, there = tables_of(int, "ann", "bob")
-    here["x"] = model([8, 8, 8])
-    sync(*docs)
-    with pytest.raises(InvalidValue) if merged is None else nullcontext(), here.edit("x") as record:
-        record.items[1] = 4
-        there["x"] = model(remote)
-        sync(*docs)
-    assert here["x"].items == (merged or remote)

@@ -15,7 +15,7 @@ from gossamer.crdt.core.value import Value
 from gossamer.crdt.tables.change_log import START, Position
 from gossamer.crdt.tables.edits import is_equal
 from gossamer.crdt.tables.model import Model
-from gossamer.crdt.tables.outline import outline_of
+from gossamer.crdt.tables.outline import TypeOutline, outline_of
 from gossamer.crdt.tables.outlined_model import outlined_model
 
 
@@ -64,6 +64,11 @@ class TableAudit:
         return sorted(
             id for id, found in self._converted.items() if found is None or names is None or not found.isdisjoint(names)
         )
+
+
+def has_all_types(outline: TypeOutline) -> bool:
+    """Whether it describes each value. Inside a union, for example, the node cannot tell a decimal from a string."""
+    return outline.kind != "any" and all(map(has_all_types, (*outline.parts, *(it.type for it in outline.fields))))
 
 
 def _converted_fields(model: Model, plain: Value) -> set[str] | None:
