@@ -14,7 +14,15 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
-from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, contextmanager, nullcontext, suppress
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    aclosing,
+    asynccontextmanager,
+    contextmanager,
+    nullcontext,
+    suppress,
+)
 from datetime import timedelta
 from functools import partial
 from math import inf
@@ -29,7 +37,7 @@ from gossamer.mesh.core.extension import Context
 from gossamer.mesh.core.hand_over import Round, fate, hand_over
 from gossamer.mesh.core.node import CoreNode
 from gossamer.mesh.extensions.agents.errors import QuotaExceeded
-from gossamer.mesh.extensions.agents.waiting import without_slot
+from gossamer.mesh.extensions.agents.waiting import current_holder, without_slot
 from gossamer.mesh.extensions.quotas.events import QuotaOverdrawn, QuotaRevoked
 from gossamer.mesh.extensions.quotas.hold import Hold
 from gossamer.mesh.extensions.quotas.lease import EXCHANGE_S, EscrowRelease, ShareLease
@@ -67,6 +75,8 @@ class Quota:
     The same name refers to the same limit on every node.
 
     With ``per``, it is a rate limit: used units become free again after ``per`` seconds. With None, they stay used.
+
+    A task's replay does not repeat a ``take``, ``give_back`` or ``grant`` that a step or a wait has followed.
 
     Internal: ``lease``, ``ledger``, ``reclaimer``.
     """
@@ -113,8 +123,10 @@ class Quota:
         restarts waits one period before it uses its share of a rate limit.
         """
         self._require_current()
-        self.ledger.grant(self._amount(units))
-        self.lease.name_grantors()
+        with self._unless_replayed("grant", units) as is_new:
+            if is_new:
+                self.ledger.grant(self._amount(units))
+                self.lease.name_grantors()
 
     async def take(self, units: int = 1, *, wait: float | timedelta = 0.0) -> None:
         """Use ``units``, and request them from other nodes if this node has too few.
@@ -128,6 +140,16 @@ class Quota:
         Without ``per``, a node that has no disk returns when members with a disk have stored the use. If it reaches
         too few of them, it waits until its lease ends, for at most 60 s, and then raises ``QuotaExceeded``.
         """
+        with self._unless_replayed("take", units) as is_new:
+            if is_new:
+                await self._take(units, wait)
+
+    def _unless_replayed(self, method: str, units: int) -> AbstractContextManager[bool]:
+        """Enclose a change of this quota. Yields False in a task that has made it in an earlier run."""
+        holder = current_holder()
+        return nullcontext(True) if holder is None else holder.record_quota_call(f"{self.key}/{method} {units}")
+
+    async def _take(self, units: int, wait: float | timedelta) -> None:
         deadline = self._context.clock() + _seconds(wait)
         await self._wait_for(units, wait)
         if self.per is not None:
@@ -160,8 +182,11 @@ class Quota:
         Units beyond what this node knows to be taken are ignored, with a warning in the log. If several nodes give
         back the same units at once, the excess is deducted when they have each other's changes.
         """
-        if self.per is not None:
-            return
+        with self._unless_replayed("give_back", units) as is_new:
+            if is_new and self.per is None:
+                self._give_back(units)
+
+    def _give_back(self, units: int) -> None:
         returned = self.ledger.give_back(self._amount(units))
         if returned:
             self.lease.name_grantors()

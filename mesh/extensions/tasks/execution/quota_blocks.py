@@ -1,16 +1,19 @@
-"""Records and replays the blocks of ``quota.hold`` in a task's function.
+"""Records and replays what a task's function does with quotas.
 
 Units belong to a node, so unlike a lease they do not move with the task. The journal has only the end of each block
 that has made calls. A replay passes through such a block, and takes the units only before new work in it, as in a
 retry. Every other block takes them at its beginning.
+
+A ``take``, ``give_back`` or ``grant`` outside of steps is recorded like a block, with the next operation. Code that
+fails before any operation runs again, and so uses its units again.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
@@ -62,6 +65,17 @@ class QuotaBlocks:
         self._attempt = attempt
         self._blocks: list[QuotaBlock] = []  # until their steps have ended
         self._counts = Counter[tuple[object, ...]]()  # by series
+        self._unrecorded: list[QuotaBlockEnded] = []
+
+    @contextmanager
+    def record(self, call: str) -> Iterator[bool]:
+        """Enclose a call that changes a quota. Yields False if an earlier run has made it."""
+        self._counts[call,] += 1
+        end = QuotaBlockEnded(call, "", self._counts[call,])
+        is_new = end not in self._attempt.status.leases.ended_quota_blocks
+        yield is_new
+        if is_new:
+            self._unrecorded.append(end)
 
     @asynccontextmanager
     async def run(self, hold: QuotaHold, block: Block, step: Operation | None) -> AsyncIterator[None]:
@@ -107,6 +121,8 @@ class QuotaBlocks:
     async def guard(self, operation: Operation) -> None:
         """Return when the blocks around a new operation have their units. Raises ``QuotaExceeded``."""
         attempt = self._attempt
+        while self._unrecorded:
+            attempt.own.add(self._unrecorded.pop())
         enclosing = [this for this in self._blocks if this.block in open_blocks()]
         for this in enclosing:
             this.work.on_begin(operation)
@@ -128,6 +144,7 @@ class QuotaBlocks:
     def on_checkpoint(self) -> None:
         """Count blocks from the beginning, as a run will that is restored from this checkpoint."""
         self._counts.clear()
+        self._unrecorded.clear()
         for this in self._blocks:
             if this.block.is_open:
                 self._counts[this.series] += 1

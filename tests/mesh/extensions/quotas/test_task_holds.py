@@ -171,3 +171,47 @@ def test_a_checkpoint_begins_the_count_of_blocks_anew(studio: Studio, is_inside:
     studio.restart(rival_s=1000)
     studio.command("result")
     assert studio.rendered == [("a", 0), ("b", 0)]
+
+
+@pytest.mark.parametrize("form", ["async", "plain", "checkpoints"])
+def test_a_replay_repeats_no_change_of_a_budget(studio: Studio, form: str) -> None:
+    async def job(ctx: TaskContext) -> None:
+        studio.gpu.grant(99)
+        for _ in range(3):
+            await studio.gpu.take(10)
+            studio.gpu.give_back(3)
+            await ctx.sleep(4)
+
+    def plain(ctx: BlockingTaskContext) -> None:
+        studio.gpu.grant(99)
+        for _ in range(3):
+            studio.gpu.take(10)
+            studio.gpu.give_back(3)
+            ctx.sleep(4)
+
+    async def with_checkpoints(ctx: TaskContext) -> None:
+        if ctx.restored is None:
+            studio.gpu.grant(99)
+        for done in range(ctx.restored or 0, 3):
+            await studio.gpu.take(10)
+            studio.gpu.give_back(3)
+            await ctx.sleep(4)
+            await ctx.checkpoint(done + 1)
+
+    studio.start({"plain": plain, "checkpoints": with_checkpoints}.get(form, job))
+    studio.restart(rival_s=0)
+    studio.command("result")
+    assert studio.host.node.namespace("default").quota("gpu").limit == 100 - 3 * 7
+
+
+def test_code_that_has_failed_after_a_take_takes_again(studio: Studio) -> None:
+    async def job(ctx: TaskContext) -> None:
+        await ctx.step("grant", studio.gpu.grant, 9)
+        await studio.gpu.take()
+        await studio.render("direct")
+        if len(studio.rendered) == 1:
+            raise ConnectionError
+
+    studio.start(job)
+    studio.command("result")
+    assert studio.rendered == [("direct", 9), ("direct", 8)]
