@@ -1,8 +1,8 @@
 """Records and replays what a task's function does with quotas.
 
-Units belong to a node, so unlike a lease they do not move with the task. The journal has only the end of each block
-that has made calls. A replay passes through such a block, and takes the units only before new work in it, as in a
-retry. Every other block takes them at its beginning.
+Units belong to a node, so unlike a lease they do not move with the task. A replay passes through a block that has made
+calls and has ended, and takes the units only before new work in it, as in a retry. Every other block takes them at its
+beginning. One with an outcome waits for them, since the function would take a refusal for a block that never began.
 
 A ``take``, ``give_back`` or ``grant`` outside of steps is recorded like a block, with the next operation. Code that
 fails before any operation runs again, and so uses its units again.
@@ -17,9 +17,13 @@ from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from gossamer.mesh.base.blocks import Block, open_blocks
+from gossamer.mesh.extensions.agents.errors import QuotaExceeded
 from gossamer.mesh.extensions.agents.waiting import QuotaHold
 from gossamer.mesh.extensions.tasks.execution.block_work import BlockWork
+from gossamer.mesh.extensions.tasks.execution.ownership import AGAIN_S, ONCE_S
 from gossamer.mesh.extensions.tasks.execution.replay import Operation
 from gossamer.mesh.extensions.tasks.journal.entries import QuotaBlockEnded
 
@@ -50,6 +54,10 @@ class QuotaBlock:
     @property
     def end(self) -> QuotaBlockEnded:
         return QuotaBlockEnded(self.hold.key, self.step.name if self.step else "", self.number)
+
+    @property
+    def first_outcome(self) -> QuotaBlockEnded:
+        return replace(self.end, quota=f"{self.hold.key}/first outcome")
 
     async def take_units(self) -> None:
         async with self.taking:
@@ -88,7 +96,7 @@ class QuotaBlocks:
             if other.hold.key == hold.key and other.block not in open_blocks():
                 other.work.exempt(step)
         if this.end not in attempt.status.leases.ended_quota_blocks:
-            await this.take_units()
+            await self._enter(this)
         self._blocks.append(this)
         try:
             yield
@@ -99,6 +107,20 @@ class QuotaBlocks:
             await self._end(this, is_finished=bool(attempt.calls.errors.first_cause(error)))
             raise
         await self._end(this, is_finished=True)
+
+    async def _enter(self, this: QuotaBlock) -> None:
+        attempt = self._attempt
+        clock = asyncio.get_running_loop().time
+        deadline = clock() + ONCE_S
+        while True:
+            try:
+                return await this.take_units()
+            except QuotaExceeded:
+                if this.first_outcome not in attempt.status.leases.ended_quota_blocks or clock() >= deadline:
+                    raise
+            if attempt.status.request.do == "cancel":
+                return None  # its replay only has to reach the clean-up
+            await attempt.without_slot(asyncio.sleep(AGAIN_S))
 
     async def _end(self, this: QuotaBlock, *, is_finished: bool) -> None:
         attempt = self._attempt
@@ -138,6 +160,8 @@ class QuotaBlocks:
         enclosing = open_blocks()
         for this in self._blocks:
             if this.block in enclosing or this.work.has(operation):
+                if not this.has_calls and this.has_units and not self._attempt.is_ending:
+                    self._attempt.own.add(this.first_outcome)
                 this.has_calls = True
                 this.work.on_end(operation)
 

@@ -581,7 +581,10 @@ class LockMissed(JournalEntry, frozen=True, tag="lock missed"):
 
 
 class QuotaBlockEnded(JournalEntry, frozen=True, tag="quota block ended"):
-    """The function has left a block of ``quota.hold``. ``step`` and ``number`` are as in ``Leased``."""
+    """The function has left a block of ``quota.hold``. ``step`` and ``number`` are as in ``Leased``.
+
+    With a suffix to ``quota``, it marks the first outcome in a block, or a call such as ``take``.
+    """
 
     quota: str
     step: str

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from gossamer import Agent, Fatal, Node, TaskContext, TaskFailed
+from gossamer import Agent, Fatal, Node, QuotaExceeded, TaskCanceled, TaskContext, TaskFailed
 from gossamer.blocking import BlockingTaskContext
 from gossamer.sim import World
 
@@ -215,3 +215,28 @@ def test_code_that_has_failed_after_a_take_takes_again(studio: Studio) -> None:
     studio.start(job)
     studio.command("result")
     assert studio.rendered == [("direct", 9), ("direct", 8)]
+
+
+@pytest.mark.parametrize("is_canceled", [False, True])
+def test_a_task_that_is_partway_through_a_block_waits_for_its_units(studio: Studio, is_canceled: bool) -> None:
+    async def job(ctx: TaskContext) -> str:
+        try:
+            async with studio.gpu.hold():
+                await ctx.once("a", studio.render, "a")
+                await ctx.sleep(8)
+                await ctx.once("b", studio.render, "b")
+        except QuotaExceeded:
+            return "refused"
+        return "rendered"
+
+    studio.start(job)
+    studio.restart(rival_s=100)
+    studio.world.run_for(50)
+    assert studio.rendered == [("a", 0)]
+    if is_canceled:
+        studio.command("cancel")
+        with pytest.raises(TaskCanceled):
+            studio.command("result")
+        assert studio.world.now < 100
+    else:
+        assert (studio.command("result"), studio.rendered) == ("rendered", [("a", 0), ("b", 0)])
