@@ -6,16 +6,18 @@ the result of an earlier step counts as having released it. Repeating that step 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import islice
 from types import FunctionType, MethodType
 from typing import Any
 
+from gossamer.crdt.typed.packing import require_size
 from gossamer.mesh.extensions.tasks.execution.attempt import RunningAttempt
 from gossamer.mesh.extensions.tasks.journal import values
 from gossamer.mesh.extensions.tasks.journal.entries import Release, StepCompleted
+from gossamer.mesh.extensions.tasks.journal.large_values import INLINE_BYTES_MAX
 
 INPUTS_MAX = 256  # the values of one call that are compared with results, the outermost first
 NO_RESOURCES = frozenset(map(values.encode, (None, True, False, 0, "", [], {})))  # any step may return these
@@ -45,13 +47,14 @@ def release_by(attempt: RunningAttempt, handlers: Sequence[str]) -> Release | No
     return None
 
 
-def _inputs_of(call: Callable[[], Any]) -> set[bytes]:
-    """Return the stored form of each value that ``call`` passes to its function."""
+def _inputs_of(call: object) -> set[bytes]:
+    """Return the stored form of each value that a step or a child is given."""
     inputs: list[Any] = [call]
     stored = set()
     for value in inputs:
         inputs += islice(_contents_of(value), INPUTS_MAX - len(inputs))
         with suppress(Exception):  # no step has returned a value that cannot be stored
+            require_size(value, INLINE_BYTES_MAX)  # of a larger result, the journal has only a reference
             stored.add(values.encode(value))
     return stored - NO_RESOURCES
 

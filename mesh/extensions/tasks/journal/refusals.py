@@ -95,9 +95,11 @@ def release_note(status: Status) -> str:
         return ""
     step, handler = status.end.release
     retry = f"gossamer task retry {status.id} --from-step"
-    anew = "submit a new task" if rewind.obstacle(status, step) else f"use `{retry} {quote(step):.200}`"
+    commands = [f"use `{retry} {quote(name):.200}`" for name in (step, handler) if not rewind.obstacle(status, name)]
+    # Both have to run again for a new result, and a ``once`` or a child does not.
+    anew = commands[0] if len(commands) == 2 else "submit a new task"
     note = f"its clean-up {handler!r:.200} was given the result of {step!r:.200}. If it has released that, {anew}"
-    return note if rewind.obstacle(status, handler) else f"{note}; if not, use `{retry} {quote(handler):.200}`"
+    return f"{note}; if not, {commands[-1]}" if commands else note
 
 
 def reversed_by(status: Status) -> list[str]:

@@ -207,7 +207,14 @@ def session_task(trips, monkeypatch, form="argument", place="step"):
                 raise ConnectionError
             await ctx.options(retries=0).step("use", trips.book, f"use {session.number}")
         finally:
-            await ctx.step("close", *CLOSES[form](session))
+            if form == "child":
+                await (await ctx.submit("close", {"session": session}))
+            else:
+                await ctx.step("close", *CLOSES[form](session))
+
+    @trips.agent.task("close")
+    async def close(ctx: TaskContext, session: Session):
+        await ctx.step("close", session.close)
 
     trips.down = {"use 1"}
     return trip
@@ -224,6 +231,15 @@ def test_a_closed_session_is_not_used_again(trips, monkeypatch, form, place):
             trips.world.run(task.retry(from_step=step))
     trips.world.run(task.retry(from_step="open"))
     assert trips.settle(task) == ("completed", ["plan", "close 1", "use 2", "close 2"])
+
+
+def test_a_session_that_a_child_has_closed_is_not_used_again(trips, monkeypatch):
+    task = trips.start(session_task(trips, monkeypatch, "child"))
+    trips.down.clear()
+    assert "submit a new task" in str(error_of(trips, task))
+    with pytest.raises(UsageError, match="was not retried"):
+        trips.world.run(task.retry())
+    assert trips.settle(task) == ("failed", ["plan", "close 1"])
 
 
 def test_a_retry_from_the_handler_keeps_the_result_that_it_was_given(trips, monkeypatch):
