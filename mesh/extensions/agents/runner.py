@@ -47,7 +47,6 @@ from gossamer.mesh.extensions.agents.wire import (
     as_body,
     handler_name,
 )
-from gossamer.mesh.messaging.content.body import BodyRefused
 from gossamer.mesh.messaging.content.received import Declined, Encoded, Request
 from gossamer.mesh.messaging.content.spans import ACTIVE
 from gossamer.transport.backoff import Backoff
@@ -504,4 +503,4 @@ def _ask_of(request: Request[Any]) -> Ask:
     try:
         return msgspec.convert(request.body, Ask)
     except msgspec.ValidationError as wrong:
-        raise BodyRefused(f"malformed agent call: {wrong}") from None
+        raise ValueRefused(f"malformed agent call: {wrong}") from None

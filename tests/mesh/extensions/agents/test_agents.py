@@ -382,3 +382,14 @@ def test_only_a_nodes_own_word_counts(world: World, mesh, space: str) -> None:
     world.run_for(3.0)
     for each in mesh:
         assert [found.name for found in each.node.agents()] == ["translator"]
+
+
+def test_a_malformed_call_is_refused_before_its_function_runs(world: World, mesh) -> None:
+    ran = []
+    agent = Agent("odd")
+    agent.capability("count")(lambda: ran.append(True))
+    mesh[0].node.add(agent)
+    world.run_for(0.5)
+    with pytest.raises(HandlerFailed, match="malformed agent call"):
+        world.run(mesh[1].node.request(mesh[0].node.id, "default/odd/count", 7))
+    assert not ran
