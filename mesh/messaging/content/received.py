@@ -95,9 +95,9 @@ at_work: ContextVar[asyncio.Task[Any] | None] = ContextVar("gossamer.at_work", d
 key_scope: ContextVar[KeyScope | None] = ContextVar("gossamer.key_scope", default=None)
 """The task or client for which the running code makes its calls."""
 
-Follower: TypeAlias = Callable[[NodeId, Context], AbstractAsyncContextManager[Context]]
+Follower: TypeAlias = Callable[[NodeId], AbstractAsyncContextManager[str]]
 follower: ContextVar[Follower | None] = ContextVar("gossamer.follower", default=None)
-"""Encloses each request of the running step of a task. It gets the receiver and the metadata, which it may change."""
+"""Encloses each request of the running step of a task. It gets the receiver, and gives ``Context.task``."""
 
 
 def enter_key_scope(caller: bytes, namespace: str = "default", *, is_task: bool = False) -> None:

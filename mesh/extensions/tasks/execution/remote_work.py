@@ -11,7 +11,6 @@ import asyncio
 import weakref
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from dataclasses import replace
 
 from gossamer.mesh.base.durations import ONCE_CALL_S
 from gossamer.mesh.base.errors import AnswerLost, MeshError, RequestTimeout
@@ -21,7 +20,6 @@ from gossamer.mesh.core.function_threads import HERE, JOBS
 from gossamer.mesh.extensions.agents.extension import CALL_END, AgentsExtension
 from gossamer.mesh.extensions.tasks.execution.ownership import ONCE_S, Ownership
 from gossamer.mesh.extensions.tasks.journal.entries import Reached
-from gossamer.mesh.messaging.content import metadata
 from gossamer.transport.identity import NodeId
 from gossamer.transport.tasks import start_later
 
@@ -38,12 +36,12 @@ class RemoteWork:
         self._written: asyncio.Future[int] | None = None  # the entry that names them all
 
     @asynccontextmanager
-    async def follow(self, node: NodeId, about: metadata.Context) -> AsyncIterator[metadata.Context]:
-        """Enclose a request to ``node``, and yield its metadata."""
+    async def follow(self, node: NodeId) -> AsyncIterator[str]:
+        """Enclose a request to ``node``, and yield the id of the task, or "" if nothing would wait for its handler."""
         own = self._own()
         jobs = JOBS.get()
         if own is None or jobs is None or jobs.is_wanted is None or not jobs.is_wanted():
-            yield about
+            yield ""
             return
         task_id = own.journal.status.id
         context = AgentsExtension.of(HERE.get()).context
@@ -52,7 +50,7 @@ class RemoteWork:
             await self._record(own, node)
             self._unanswered[node] += 1
         try:
-            yield replace(about, task=task_id)
+            yield task_id
         except (Exception, asyncio.CancelledError) as error:
             if isinstance(error, AnswerLost | RequestTimeout | asyncio.CancelledError) or hint_of(error) == LATE:
                 is_recorded = False  # it stays unanswered
@@ -76,7 +74,8 @@ class RemoteWork:
         """End the try. The journal keeps only the nodes that have not answered."""
         own = self._own()
         if own is not None and not all(self._unanswered.values()):
-            own.add(Reached(self._name, tuple(str(node) for node, count in self._unanswered.items() if count)))
+            nodes = tuple(str(node) for node, count in self._unanswered.items() if count)
+            own.journal.defer(Reached(self._name, nodes))  # it is sent with the outcome
 
 
 async def _wait(context: Context, node: NodeId, task_id: str) -> None:

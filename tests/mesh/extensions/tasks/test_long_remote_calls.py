@@ -161,6 +161,7 @@ def order_in_trouble(pay, trouble, *, is_plain=True, seconds=200):
         (provider,) = world.spawn(names=["bank"], data=None)
         provider.node.add(bank)
         provider.node.on("charge")(lambda request: charge())
+        provider.node.on_message(lambda message: charge())
         for host in shops:
             agent = host.node.add(Agent("shop"))
             agent.task("buy", retries=0)(buy)
@@ -204,6 +205,7 @@ OUTLIVING = {
     "thread": (WAYS["helper"], True),
     "keyed call": (WAYS["keyed"], False),
     "keyed request": (lambda ctx: ctx.once("pay", request_charge, key="order"), False),
+    "keyed message": (lambda ctx: ctx.once("pay", shop.node.send, "bank", None, ack=True, key="order"), False),
 }
 
 
