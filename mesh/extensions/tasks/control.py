@@ -210,7 +210,7 @@ class TaskCommand(OneTaskChange, frozen=True, tag="task-wish"):
             await task.resolve(accept=True, by=self.by)
         else:
             await getattr(task, self.want)(self.by)
-        return task_fields(node, task)
+        return _retried_fields(node, task) if self.want == "retry" else task_fields(node, task)
 
 
 class TaskBatch(TaskChange, frozen=True, tag="task-batch"):
@@ -251,12 +251,12 @@ class TaskBatch(TaskChange, frozen=True, tag="task-batch"):
         async def outcome_of(id: str) -> dict[str, str]:
             try:
                 async with turns:
-                    await make(TaskCommand(id, self.want, self.by, self.force, self.from_step))
+                    changed = await make(TaskCommand(id, self.want, self.by, self.force, self.from_step))
             except (MeshError, ValueError) as failed:
                 # A failed task that cannot be retried any more still needs attention.
                 is_needless = isinstance(failed, TaskOver) and (self.want, failed.state) != ("retry", "failed")
                 return {"id": id, "outcome": "skipped" if is_needless else "failed", "text": str(failed)}
-            return {"id": id, "outcome": "done", "text": ""}
+            return {"id": id, "outcome": "done", "text": changed.get("warning", "")}
 
         return await asyncio.gather(*map(outcome_of, self.ids))
 
@@ -489,6 +489,10 @@ async def task_need(node: CoreNode, id: str, access: Access, *, is_prefix: bool 
 
 def _is_held(status: Status) -> bool:
     return status.is_restored or bool(status.call_records.hold)
+
+
+def _retried_fields(node: Members, task: TaskHandle) -> dict[str, Any]:
+    return {**task_fields(node, task), "warning": task.known.call_records.retry_warning()}
 
 
 def task_fields(node: Members, task: TaskHandle) -> dict[str, Any]:

@@ -1,10 +1,18 @@
-"""A step has undone the booking, so a retry would pay for nothing. The error warns of that, and advises no retry."""
+"""A step has undone the booking, so a retry pays for nothing. The caller of `retry` is warned, on its own node."""
 
-from gossamer import Agent, TaskContext, TaskFailed
+import logging
+
+from gossamer import Agent, TaskContext
 from gossamer.sim import World
 
 agent = Agent("trips")
 ledger = []
+warnings = []
+
+
+class Collector(logging.Handler):
+    def emit(self, record: logging.LogRecord) -> None:
+        warnings.append(record.getMessage())
 
 
 @agent.task("trip", retries=0)
@@ -17,14 +25,13 @@ async def trip(ctx: TaskContext) -> None:
         raise
 
 
+logging.getLogger().addHandler(Collector(logging.WARNING))
 with World(seed=1) as world:
     worker, desk, _ = world.spawn(3)
     worker.node.add(agent)
     task = world.run(desk.node.submit("trip"))
     world.run_for(5)
-    try:
-        world.run(task.result())
-    except TaskFailed as failed:
-        assert "cleaned up in 'unbook'" in str(failed) and "retry" not in str(failed), failed
-    else:
-        raise AssertionError("the task has completed")
+    worker.stop()
+    warnings.clear()
+    world.run(task.retry())
+    assert any("'unbook'" in text and "ctx.undo" in text for text in warnings), warnings

@@ -504,7 +504,7 @@ class TaskHandle(Generic[Result]):
         ``from_step`` also continues a task that is held because another caller has had its lock.
 
         It is refused if the task has undos, or if a ``once`` or child has handled the failure after an earlier one.
-        If a step that has handled it was given the result of an earlier one, ``from_step`` has to name either of them.
+        If only steps have handled it, a warning names them: the task continues as if they had undone nothing.
         """
         if not isinstance(from_step, str | None):
             raise TypeError(f"`from_step` must be the name of a step, got {from_step!r:.80}")
@@ -513,6 +513,8 @@ class TaskHandle(Generic[Result]):
         if from_step is not None or not status.retry.was_resolved:
             command = Requested("retry", self._by(by), self._tasks.new_id(), from_step=from_step)
             await self._command(command, "to retry a task")
+        if warning := self.known.call_records.retry_warning():
+            log.warning("the task %s is retried, but %s", self.id, warning)
 
     async def _request(self, do: Literal["pause", "resume", "cancel"], by: str, *, is_forced: bool = False) -> None:
         await self._refresh()

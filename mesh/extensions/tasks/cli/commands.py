@@ -132,7 +132,10 @@ def _command(want: str, ids: tuple[str, ...], selection: dict[str, Any], target:
     from gossamer.mesh.extensions.tasks.cli import task_batch
 
     if not _is_for_many(ids, selection):
-        target.out.value(target.ask("task-wish", id=ids[0], want=want, **fields), _DONE[want])
+        found = target.ask("task-wish", id=ids[0], want=want, **fields)
+        if warning := found.pop("warning", ""):
+            complain(warning)
+        target.out.value(found, _DONE[want])
         return 0
     filters = _filters(**{name: value for name, value in selection.items() if name != "is_all"})
     with target.connect() as client:

@@ -151,7 +151,6 @@ class AttemptEnd:
         self.unfit = ""  # why the code here cannot continue the task
         self.cleanups: list[str] = []  # the operations that its clean-up has begun
         self.handlers: dict[str, int] = {}  # the calls that handle an error or a timeout, with their numbers
-        self.handler_steps: dict[str, object] = {}  # the steps and children among them, with what they are given
         self.last_ordinary_call = 0  # the number of the last other call of the function itself, outside of branches
         self.interrupted: list[str] = []  # the calls in which a cancel has arrived
         self.left_out: list[str] = []  # steps that were refused after a cancel

@@ -244,8 +244,6 @@ class TaskContext(BaseTaskContext, Steps):
             # Older code may have created the child. To refuse it now would send the replay down another branch.
             if refusal is not None and operation.name not in attempt.status.child_records:
                 raise refusal
-            if operation.handles_error or operation.is_cleanup:
-                attempt.end.handler_steps[operation.name] = arguments
             children = self._children()
             await children.submit(attempt, operation, prepared, detached=bool(detached))
             join = partial(self._join, operation.name, prepared)

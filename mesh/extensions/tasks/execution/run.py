@@ -38,7 +38,6 @@ from gossamer.mesh.extensions.tasks.execution.dry_run import SECOND_REPLAY_S, ma
 from gossamer.mesh.extensions.tasks.execution.ownership import ONCE_S, Ownership
 from gossamer.mesh.extensions.tasks.execution.parking import Parking
 from gossamer.mesh.extensions.tasks.execution.replay import RETRY_MAX_S, STEP_CHARS_MAX, bounded_names
-from gossamer.mesh.extensions.tasks.execution.reversals import handlers_of, release_by
 from gossamer.mesh.extensions.tasks.execution.step_options import UNDO_RETRY_S
 from gossamer.mesh.extensions.tasks.execution.takeover import Quarantine, grace_left_s, is_suspect, may_be_blocked
 from gossamer.mesh.extensions.tasks.execution.tracebacks import log_fields, traceback_of
@@ -290,6 +289,8 @@ class TaskRun:
             # The task may have killed its last owner, and may kill this process too. If both are keepers, no majority
             # would be left to record that the task has failed.
             await self._journal.replace_dead_keepers()
+        if self.status.retry.is_pending and (warning := self.status.call_records.retry_warning()):
+            log.warning("the task %s (%s) is retried: %s", self.status.id, function.name, warning)
         last_epoch, _ = self.status.epoch
         self.own.epoch = last_epoch + 1
         started = Started(
@@ -573,11 +574,10 @@ class TaskRun:
     ) -> AttemptFailed | Ended:
         """Decide whether ``error`` ends the task or only this attempt, and log it."""
         trace = traceback_of(error)
-        handlers = handlers_of(attempt, error)
+        handlers = self._handlers_of(attempt, error)
         reversals = [name for name in compensations(self.status) if name in handlers] if handlers else []
-        release = release_by(attempt, handlers)
         # Another attempt would continue as if the earlier work still stood.
-        retries = 0 if reversals or release else function.retries
+        retries = 0 if reversals else function.retries
         verdict = attempt.calls.errors.judge(
             error, self.status, retries=retries, now_ms=now_ms, rng=self._context.rng("tasks"), trace=trace
         )
@@ -592,8 +592,10 @@ class TaskRun:
             note = end_notes.cleanup_note(attempt)
             if note:
                 verdict = replace(verdict, error=f"{verdict.error}; {note}")
+        # The two lists share the space in the entry.
+        verdict = replace(verdict, handlers=bounded_names([*verdict.clears, *handlers])[len(verdict.clears) :])
         if isinstance(verdict, Ended):
-            verdict = replace(verdict, cleaned_up=shown_names([*reversals, *handlers]), release=release)
+            verdict = replace(verdict, cleaned_up=shown_names([*reversals, *handlers]))
             if self.status.has_undos:
                 verdict = replace(verdict, error=verdict.error.replace(HOW_TO_RESOLVE, ""))
         log.warning(
@@ -609,6 +611,16 @@ class TaskRun:
         )
         return verdict
 
+    def _handlers_of(self, attempt: RunningAttempt, error: BaseException) -> list[str]:
+        """Return the calls that may have undone work after the error, also in a child that a retry continues."""
+        status = self.status
+        # If the function itself has raised it, any handler before its last ordinary call was for another error.
+        origin = attempt.calls.errors.first_cause(error) or attempt.end.last_ordinary_call
+        handlers = (name for name, number in attempt.end.handlers.items() if number > origin)
+        names = [name for name in handlers if name in status.onces.begun or not status.has_failed(name)]
+        names += [name for name, child in status.child_records.items() if child.end and child.end.has_cleaned_up]
+        return [name for name in names if name not in status.question_records.own]
+
     def _canceled(self, attempt: RunningAttempt, note: str = "") -> Ended:
         """Return the end of a canceled task. It names each uncertain ``once``, whose effect a person has to check."""
         status = self.status
@@ -623,9 +635,7 @@ class TaskRun:
         end = canceled(status.request.by, self._context.now_ms(), text)
         end = replace(end, note=end_notes.interrupted_calls(attempt))
         if status.request.is_resumable:
-            return replace(
-                end, clears=bounded_names(attempt.end.cleanups), release=release_by(attempt, attempt.end.cleanups)
-            )
+            return replace(end, clears=bounded_names(attempt.end.cleanups))
         unfinished = end_notes.unfinished_cleanup(attempt)
         if unfinished is None or status.has_undos:
             return end

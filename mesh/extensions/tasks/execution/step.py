@@ -139,8 +139,10 @@ class Step:
         is_once = is_once or self._name in attempt.status.onces.begun
         operation.passable_as = None if is_once else "step"
         operation.result_type = self._wanted
-        if operation.handles_error or operation.is_cleanup:
-            attempt.end.handler_steps[self._name] = partial(self._function, *self._arguments, **self._named)
+        if not is_once and self._is_outdated_handler():
+            await attempt.write(
+                operation, Cleared(self._name, "answer", f"{self._name} runs again, after further work")
+            )
         outcome = await attempt.outcome(operation, self._run_once if is_once else self._run)
         entry = outcome.entry
         if isinstance(entry, StepCompleted | StepFailed) and not operation.names:
@@ -168,6 +170,14 @@ class Step:
             # A retry has to find this failure also if the branch is cancelled before it sees it.
             attempt.calls.errors.add(operation, error, "step")
         raise error
+
+    def _is_outdated_handler(self) -> bool:
+        """Whether the step has cleaned up after an earlier error, and the task has done further work since."""
+        attempt = self._attempt
+        position = attempt.status.operations.handlers.get(self._name)
+        if position is None or self._name not in attempt.status.outcomes:
+            return False
+        return attempt.calls.position.seen > position or not attempt.calls.is_replaying
 
     async def _read(self, entry: StepCompleted) -> Any:
         """Decode the result, also in the first run, so that each run gets the same value. Raises ``ValueUnfit``."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from gossamer.mesh.extensions.tasks.journal.entries import UndoEnded
 from gossamer.mesh.extensions.tasks.journal.operation_names import shown_names
-from gossamer.mesh.extensions.tasks.journal.refusals import release_note, reversed_by
+from gossamer.mesh.extensions.tasks.journal.refusals import reversed_by
 from gossamer.mesh.extensions.tasks.journal.status import Status
 
 
@@ -38,8 +38,6 @@ def advice_on(status: Status) -> str:
             notes.append(f"these undos were discarded: {names}")
     elif names := shown_names(reversed_by(status)):
         notes.append(f"it has cleaned up in {names}, so it cannot be retried: submit a new task")
-    elif note := release_note(status):
-        notes.append(note)
     elif end.cleaned_up:
         notes.append(f"it has cleaned up in {end.cleaned_up}, so submit a new task if that has undone its work")
     if end.has_open_cleanup and status.can_retry:

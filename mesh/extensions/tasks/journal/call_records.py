@@ -40,6 +40,7 @@ class CallRecords:
     accepted: set[str] = field(default_factory=set)  # calls that the next replay records anew
     hold: str = ""  # why the task is held; it stays while the same code tries again
     was_accepted: bool = False  # since the last start
+    cleaned_up: str = ""  # ``Ended.cleaned_up`` before the last retry
     last_waits: frozenset[str] = frozenset()  # in which an earlier owner has left the task, until it advances
     waiting_code: bytes = b""  # the fingerprint of that owner's code
     _codes: dict[bytes, bytes] = field(default_factory=dict)  # see ``identify``
@@ -82,6 +83,14 @@ class CallRecords:
     def expect_nothing(self) -> None:
         """Let a replay skip all calls so far."""
         self.expected.clear()
+        self.cleaned_up = ""
+
+    def retry_warning(self) -> str:
+        """Return what a person has to know about the last retry, or ""."""
+        return self.cleaned_up and (
+            f"it has run {self.cleaned_up:.500} to handle an error, and continues as if it had not. If that has "
+            "undone earlier work, its result is wrong: cancel it, and submit a new task. `ctx.undo` prevents this"
+        )
 
     def on_rewind(self) -> None:
         """Compare the next replay like one of other code, since the steps that run again may have other results."""

@@ -661,6 +661,7 @@ class AttemptFailed(TimedEntry, frozen=True, tag="attempt"):
     step: str = ""  # the step, question or child whose error led to this one
     traceback: str = ""
     is_pause_requested: bool = False  # by ``RetryAfter``, so the next owner keeps it too
+    handlers: tuple[str, ...] = ()  # the calls that have handled the error, as in a ``finally`` block
 
 
 class Parked(JournalEntry, frozen=True, tag="parked"):
@@ -679,13 +680,6 @@ class Released(TimedEntry, frozen=True, tag="left"):
     delay_ms: int = 0  # the length of that delay
     at_ms: int = 0
     is_held: bool = False  # its replay differs from the recorded calls, which a person may accept
-
-
-class Release(NamedTuple):
-    """``handler`` has handled an error, and was given the result of ``step``."""
-
-    step: str
-    handler: str
 
 
 class Ended(TimedEntry, frozen=True, tag="ended"):
@@ -712,7 +706,7 @@ class Ended(TimedEntry, frozen=True, tag="ended"):
     error_places: tuple[int, ...] = ()  # in a result that is a list; see ``values.without_errors``
     discards_undos: bool = False  # the task is from a backup, and may have completed since
     has_silent_owner: bool = False  # its coordinator has ended it, while the owner may still have been computing
-    release: Release | None = None  # a retry would continue with what its clean-up may have closed
+    handlers: tuple[str, ...] = ()  # as in ``AttemptFailed``
 
 
 class Requested(TimedEntry, frozen=True, tag="requested"):

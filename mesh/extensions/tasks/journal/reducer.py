@@ -504,6 +504,7 @@ def _on_attempt_failed(status: Status, entry: AttemptFailed) -> None:
     status.owner.backoff = entry
     status.retry.requested_pause = entry if entry.is_pause_requested else None
     status.retry.overdue = None
+    status.operations.handlers.update(dict.fromkeys(entry.handlers, status.count))
     retries.forget_failures(status, entry.clears)
     retries.void_unfinished(status, list(status.output.emitting))
     status.call_records.forget_error_path()
@@ -565,6 +566,7 @@ def _settle(status: Status, operation: str, entry: OutcomeEntry) -> bool:
     status.operations.frontier = operation
     status.owner.waits.pop(operation, None)
     status.operations.failed_tries.pop(operation, None)
+    status.operations.handlers.pop(operation, None)
     status.inbox.waits.pop(operation, None)
     status.owner.reset_losses()
     return True

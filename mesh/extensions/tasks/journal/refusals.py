@@ -6,7 +6,6 @@ The caller of a command and every reader of the journal use these rules, so all 
 from __future__ import annotations
 
 from itertools import dropwhile
-from shlex import quote
 
 from gossamer.crdt.core.root_errors import UsageError
 from gossamer.mesh.base.errors import MeshError
@@ -74,32 +73,7 @@ def reversal_refusal(status: Status, command: Command) -> MeshError | None:
                 f"the task {status.id} has handled its error with {shown_names(names)}, which may have reversed its "
                 "earlier work, so it cannot continue; nothing changed. Submit a new task"
             )
-        case Requested(do="retry", from_step=step) if _ignores_release(status, step):
-            return UsageError(f"the task {status.id} was not retried: {release_note(status)}")
     return None
-
-
-def _ignores_release(status: Status, from_step: str | None) -> bool:
-    """Return whether a retry would keep a result that may be released, although no person has chosen that."""
-    release = None if status.end is None else status.end.release
-    if release is None or not status.can_retry or from_step == release.handler:
-        return False
-    if from_step is None or rewind.obstacle(status, from_step):
-        return from_step is None
-    return release.step not in rewind.operations_from(status, from_step)
-
-
-def release_note(status: Status) -> str:
-    """Name the handler that may have released a result, and the ways to continue. Returns "" if there is none."""
-    if status.end is None or status.end.release is None or not status.can_retry:
-        return ""
-    step, handler = status.end.release
-    retry = f"gossamer task retry {status.id} --from-step"
-    commands = [f"use `{retry} {quote(name):.200}`" for name in (step, handler) if not rewind.obstacle(status, name)]
-    # Both have to run again for a new result, and a ``once`` or a child does not.
-    anew = commands[0] if len(commands) == 2 else "submit a new task"
-    note = f"its clean-up {handler!r:.200} was given the result of {step!r:.200}. If it has released that, {anew}"
-    return f"{note}; if not, {commands[-1]}" if commands else note
 
 
 def reversed_by(status: Status) -> list[str]:

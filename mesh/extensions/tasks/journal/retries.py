@@ -18,6 +18,9 @@ def reopen(status: Status, text: str) -> None:
         return
     if status.is_resumable:
         _forget_cleanup(status, status.end.clears)
+    else:
+        status.call_records.cleaned_up = status.end.cleaned_up
+        status.operations.handlers.update(dict.fromkeys(status.end.handlers, status.count))
     # Clear the failed waits first, since a child's outcome is kept while a recorded wait refers to it.
     forget_failures(status, status.end.clears, with_children=True)
     status.child_records.reopen(status.child_records)

@@ -146,6 +146,7 @@ class OperationRecords:
     unnamed: dict[str, None] = field(default_factory=dict)  # an ordered set of the waits that ``is_unnamed`` accepts
     failed_tries: dict[str, FailedTries] = field(default_factory=dict)  # by the name of an open step
     reopened: set[str] = field(default_factory=set)  # the operations whose failure was cleared
+    handlers: dict[str, int] = field(default_factory=dict)  # of past errors, with the position where the task went on
     patches: dict[str, bool] = field(default_factory=dict)  # see ``Patched``
     results: int = 0  # finished steps, answers and checkpoints; it never decreases, so the importer compares by it
 

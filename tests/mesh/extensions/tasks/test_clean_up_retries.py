@@ -2,12 +2,10 @@
 
 import asyncio
 from contextlib import suppress
-from dataclasses import dataclass
-from functools import partial
 
 import pytest
 
-from gossamer import Fatal, TaskContext, TaskFailed, TaskOver, UsageError
+from gossamer import Agent, Fatal, TaskContext, TaskFailed, TaskOver, UsageError
 from gossamer.sim import World
 from tests.mesh.extensions.tasks.support import start, submit
 from tests.mesh.extensions.tasks.test_undo import Trips
@@ -171,119 +169,36 @@ def test_a_fallback_for_an_earlier_error_prevents_no_retry(trips, place):
     assert trips.settle(task) == ("completed", ["charge", "letter", "ship"])
 
 
-@dataclass
-class Session:
-    number: int
-
-    async def close(self):
-        Session.ledger.append(f"close {self.number}")
-
-
-async def close_named(arguments):
-    await arguments["session"].close()
-
-
-CLOSES = {
-    "argument": lambda session: (Session.close, session),
-    "method": lambda session: (session.close,),
-    "partial": lambda session: (partial(Session.close, self=session),),
-    "closure": lambda session: (lambda: session.close(),),
-    "dict": lambda session: (close_named, {"session": session}),
-}
-
-
-def session_task(trips, monkeypatch, form="argument", place="step"):
-    monkeypatch.setattr(Session, "ledger", trips.ledger, raising=False)
-    numbers = iter(range(1, 9))
-
-    async def open_session() -> Session:
-        return Session(next(numbers))
-
-    async def trip(ctx: TaskContext):
-        await ctx.step("plan", trips.book, "plan")
-        session = await ctx.step("open", open_session)
-        try:
-            if place == "outside of steps" and trips.down:
-                raise ConnectionError
-            await ctx.options(retries=0).step("use", trips.book, f"use {session.number}")
-        finally:
-            if form == "child":
-                await (await ctx.submit("close", {"session": session}))
-            else:
-                await ctx.step("close", *CLOSES[form](session))
-
-    @trips.agent.task("close")
-    async def close(ctx: TaskContext, session: Session):
-        await ctx.step("close", session.close)
-
-    trips.down = {"use 1"}
-    return trip
-
-
-@pytest.mark.parametrize(("form", "place"), [*((form, "step") for form in CLOSES), ("argument", "outside of steps")])
-def test_a_closed_session_is_not_used_again(trips, monkeypatch, form, place):
-    task = trips.start(session_task(trips, monkeypatch, form, place), run_s=0)
-    trips.world.run_until(lambda: "close 1" in trips.ledger)
-    trips.down.clear()
-    assert f"gossamer task retry {task.id} --from-step open" in str(error_of(trips, task))
-    for step in (None, "use"):
-        with pytest.raises(UsageError, match="was not retried"):
-            trips.world.run(task.retry(from_step=step))
-    trips.world.run(task.retry(from_step="open"))
-    assert trips.settle(task) == ("completed", ["plan", "close 1", "use 2", "close 2"])
-
-
-def test_a_session_that_a_child_has_closed_is_not_used_again(trips, monkeypatch):
-    task = trips.start(session_task(trips, monkeypatch, "child"))
-    trips.down.clear()
-    assert "submit a new task" in str(error_of(trips, task))
-    with pytest.raises(UsageError, match="was not retried"):
-        trips.world.run(task.retry())
-    assert trips.settle(task) == ("failed", ["plan", "close 1"])
-
-
-def test_a_retry_from_the_handler_keeps_the_result_that_it_was_given(trips, monkeypatch):
-    task = trips.start(session_task(trips, monkeypatch))
-    trips.down.clear()
-    trips.world.run(task.retry(from_step="close"))
-    assert trips.settle(task) == ("completed", ["plan", "close 1", "use 1", "close 1"])
-
-
-def test_the_retry_of_a_parent_does_not_continue_a_child_with_a_closed_session(trips, monkeypatch):
-    async def parent(ctx: TaskContext):
-        await (await ctx.submit("kid"))
-
-    trips.agent.task("kid")(session_task(trips, monkeypatch))
-    task = trips.start(parent)
-    trips.down.clear()
-    trips.world.run(task.retry())
-    assert trips.settle(task) == ("failed", ["plan", "close 1"])
-    assert "--from-step open" in task.status.error
-
-
 @pytest.mark.parametrize("how", ["attempt", "retry"])
-def test_a_handler_that_only_reports_lets_the_task_continue(trips, how):
-    errors = [Fatal if how == "retry" else ConnectionError]
-
-    async def load():
-        await trips.book("load")
-        return {"id": "order 7", "seats": 2}
+@pytest.mark.parametrize("moves", [False, True])
+def test_a_finally_step_runs_again_after_continued_work_and_only_then(trips, how, moves):
+    errors = [Fatal if how == "retry" else ConnectionError] * 2
 
     async def trip(ctx: TaskContext):
-        order = await ctx.step("load", load)
+        await ctx.step("open", trips.book, "open")
         try:
             if errors:
                 raise errors.pop()()
-            await ctx.step("ship", trips.book, "ship")
-        except Exception:
-            report = await ctx.step("write", str, f"{order['id']} failed")
-            await ctx.step("notify", trips.book, report)
-            raise
+            await ctx.step("use", trips.book, "use")
+            await ctx.sleep(30, "in use")
+        finally:
+            await ctx.step("close", trips.book, "close")
+        await ctx.sleep(30, "closed")
 
     task = trips.start(trip)
+    while errors:
+        trips.world.run_for(1)
+        if how == "retry":
+            trips.world.run(task.retry())
+            trips.world.run_for(1)
     if how == "retry":
         trips.world.run(task.retry())
-    assert trips.settle(task) == ("completed", ["load", "order 7 failed", "ship"])
+    for _ in range(2 * moves):
+        trips.world.run_for(22)
+        trips.worker.crash()
+        trips.worker.restart()
+        trips.worker.node.add(Agent("trips")).task("trip")(trip)
+    assert trips.settle(task) == ("completed", ["open", "close", "use", "close"])
 
 
 @pytest.mark.parametrize("wait", ["ask", "sleep", "receive"])

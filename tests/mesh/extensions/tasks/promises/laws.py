@@ -196,7 +196,7 @@ def _may_be_cut_short(task: Task, op: Once) -> bool:
 
 def recorded_steps_do_not_run_again(task: Task) -> Iterator[str]:
     """No run repeats a step that has returned, whatever its value. Without faults no later run repeats a step that has
-    an outcome. The steps in a step that is tried again are exempt."""
+    an outcome. The steps in a step that is tried again are exempt, and a later run may clean up again."""
     steps = [each for each in walk(task.job.program) if isinstance(each, Step)]
     nested = {inner.name for each in steps for inner in walk(each.body) if hasattr(inner, "name")}
     returned, ended = set(), set()
@@ -206,7 +206,7 @@ def recorded_steps_do_not_run_again(task: Task) -> Iterator[str]:
         elif each.kind == "outcome" and not each.orphan and not task.history.outages:
             ended.add(each.name)
         elif each.kind == "begin" and task.operation(each.name).name not in nested:  # noqa: SIM102
-            if (each.run, each.name) in returned or each.name in ended:
+            if (each.run, each.name) in returned or (each.name in ended and not task.may_handle_error(each.name)):
                 yield f"{each.name} ran again at {each.at:.3f}"
 
 
@@ -295,6 +295,9 @@ def finished_task_rests(task: Task) -> Iterator[str]:
 def end_has_a_cause(task: Task) -> Iterator[str]:
     """A result was returned, an error was raised on the committed path, a cancel was requested."""
     committed = {name: outcome for each in task.onces for name, outcome in each.path.items()}
+    for each in task.of("begin"):
+        if not each.once and task.may_handle_error(each.name):
+            committed.pop(each.name, None)  # a later run may clean up again, with another outcome
     exits = [each for each in task.of("exit") if each.how != "cancel"]
     exits = [each for each in exits if all(committed.get(name, found) == found for name, found in each.path.items())]
     returns = [each.path for each in task.of("exit") if each.how == "return"]
