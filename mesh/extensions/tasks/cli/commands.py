@@ -59,13 +59,6 @@ _FILTERS = (
     click.option("--argument", metavar="TEXT", help="Only tasks with TEXT in an argument."),
     click.option("--since", metavar="TIME", help="Only tasks submitted since: 15m, 2h, 1d, or 2026-01-31."),
 )
-_DONE = {
-    "pause": "it pauses at its next step",
-    "resume": "it resumes",
-    "cancel": "cancel requested; `gossamer task watch` shows whether it came in time",
-    "retry": "it will be retried",
-    "accept": "the task continues with the code that its nodes have",
-}
 _MANY = """
 
 Give IDs, or filters, or --all. With the last two it prints how many tasks match, and asks. For many tasks the JSON
@@ -102,7 +95,7 @@ def _target_options(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _selection_options(function: F) -> F:
-    """Add the options of a command that ``_command`` can give."""
+    """Add the options of a command that ``_command_many`` can give."""
     every = click.option("--all", "is_all", is_flag=True, help="All tasks to which this applies.")
     return with_options([every, *_FILTERS, yes_option, dry_run_option])(function)
 
@@ -127,20 +120,15 @@ def _is_for_many(ids: tuple[str, ...], selection: dict[str, Any]) -> bool:
     return len(ids) != 1
 
 
-def _command(want: str, ids: tuple[str, ...], selection: dict[str, Any], target: Target, **fields: Any) -> int:
-    """Give a command to the tasks with these ids, or to those that the filters select."""
+def _command_many(
+    want: str, ids: tuple[str, ...], selection: dict[str, Any], by: str, target: Target, **fields: Any
+) -> int:
     from gossamer.mesh.extensions.tasks.cli import task_batch
 
-    if not _is_for_many(ids, selection):
-        found = target.ask("task-wish", id=ids[0], want=want, **fields)
-        if warning := found.pop("warning", ""):
-            complain(warning)
-        target.out.value(found, _DONE[want])
-        return 0
     filters = _filters(**{name: value for name, value in selection.items() if name != "is_all"})
     with target.connect() as client:
         chosen = [*dict.fromkeys(ids)] or task_batch.select(client, want, filters)
-        return task_batch.send(client, target.out, want, chosen, **fields)
+        return task_batch.send(client, target.out, want, chosen, by=by, **fields)
 
 
 def _ask(client: Any, do: str, /, **fields: Any) -> Any:
@@ -400,12 +388,16 @@ def resolve(
     """
     from gossamer.mesh.extensions.agents.cli.arguments import Reading
 
-    ids = () if id is None else (id,)
+    is_for_many = _is_for_many(() if id is None else (id,), selection)
     if accept:
         if result is not None or run_again:
             raise click.UsageError("--accept continues a held task, and takes neither --result nor --run-again")
-        return _command("accept", ids, selection, target, by=by)
-    if _is_for_many(ids, selection):
+        if is_for_many:
+            return _command_many("accept", (), selection, by, target)
+        found = target.ask("task-accept", id=id, by=by)
+        target.out.value(found, "the task continues with the code that its nodes have")
+        return 0
+    if is_for_many:
         raise click.UsageError("only --accept applies to many tasks: give ID and STEP")
     if step is None:
         raise click.UsageError("Missing argument 'STEP'. Only --accept needs none.")
@@ -420,6 +412,30 @@ def resolve(
     for warning in reading.warnings:
         complain(*warning)
     target.out.value(found, "the step runs again" if run_again else "the task continues with this result")
+    return 0
+
+
+@task.command(
+    help=f"Retry failed tasks, keeping their finished steps.{_MANY}\nA parent retries the children that it needs, so "
+    "filters select a child only with --name."
+)
+@_ids
+@click.option("--from-step", metavar="STEP", default=None, help="Also run this step again, and those after it.")
+@_selection_options
+@_by
+@_target_options
+def retry(ids: tuple[str, ...], from_step: str | None, by: str, target: Target, **selection: Any) -> int:
+    if _is_for_many(ids, selection):
+        return _command_many("retry", ids, selection, by, target, from_step=from_step)
+    (id,) = ids
+    with target.connect() as client:
+        if from_step is None:
+            found = _ask(client, "task-wish", id=id, want="retry", by=by)
+        else:
+            found = _ask(client, "task-retry-from", id=id, step=from_step, by=by)
+    if warning := found.pop("warning", ""):
+        complain(warning)
+    target.out.value(found, "it will be retried")
     return 0
 
 
@@ -464,26 +480,26 @@ def check(file: Path, target: Target) -> int:
     return task_check.print_report(target.out, report)
 
 
-def _add_command(name: str, text: str, *options: click.Option, note: str = "") -> None:
-    @task.command(name=name, help=text + _MANY + note, params=list(options))
+def _add_command(name: str, text: str, done: str, *flags: click.Option) -> None:
+    @task.command(name=name, help=text + _MANY, params=list(flags))
     @_ids
     @_selection_options
     @_by
     @_target_options
     def send(ids: tuple[str, ...], by: str, target: Target, **selection: Any) -> int:
-        fields = {str(option.name): selection.pop(str(option.name)) for option in options}
-        return _command(name, ids, selection, target, by=by, **fields)
+        force = selection.pop("force", False)
+        if _is_for_many(ids, selection):
+            return _command_many(name, ids, selection, by, target, force=force)
+        found = target.ask("task-wish", id=ids[0], want=name, by=by, force=force)
+        target.out.value(found, done)
+        return 0
 
 
-_add_command("pause", "Pause a task at its next step.")
-_add_command("resume", "Resume a paused task.")
+_add_command("pause", "Pause a task at its next step.", "it pauses at its next step")
+_add_command("resume", "Resume a paused task.", "it resumes")
 _FORCE = click.Option(["--force"], is_flag=True, help="Skip the task's undos and clean-up, or stop those under way.")
-_add_command("cancel", "Cancel a task.", _FORCE)
 _add_command(
-    "retry",
-    "Retry failed tasks, keeping their finished steps.",
-    click.Option(["--from-step"], metavar="STEP", default=None, help="Also run this step again, and those after it."),
-    note="\nA parent retries the children that it needs, so filters select a child only with --name.",
+    "cancel", "Cancel a task.", "cancel requested; `gossamer task watch` shows whether it came in time", _FORCE
 )
 
 
