@@ -20,9 +20,10 @@ from gossamer.crdt.core.value import Value, canonical
 from gossamer.crdt.defaults.marks import Keys
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.sequence.nested import ListStore
-from gossamer.crdt.tables.matching import Matches, field_of, id_of, match_by, match_edits, match_items, without_renamed
+from gossamer.crdt.tables.matching import Matches, field_of, match_by, match_items, without_renamed
+from gossamer.crdt.tables.merging import merged_value, rebased_list
 from gossamer.crdt.tables.model import Sources
-from gossamer.crdt.tables.reading import StoredRecord
+from gossamer.crdt.tables.reading import ABSENT, StoredRecord
 from gossamer.crdt.tables.shape import REGISTER, Shape
 from gossamer.crdt.tables.spelling import is_respelled, respell
 from gossamer.crdt.types.elements import names_in, remove_at
@@ -195,6 +196,10 @@ def _edit_item(item: Map, shape: Shape, old: dict[str, Value], new: dict[str, Va
                 now = item.get(key, old[key] if key in shape.fields else None)
                 doc = cast("DocumentWriter", item._doc)
                 respell(doc, shape.at(key), old[key], value, now, partial(item.__setitem__, key, value))
+            elif kind == "register" and type(current) is dict and shape.at(key).declared_kind != kind:
+                merged = merged_value(shape.at(key), old.get(key, ABSENT), value, current.get(key, ABSENT))
+                if merged is not ABSENT:
+                    item[key] = merged
             elif kind == "register":
                 item[key] = value
             else:
@@ -218,12 +223,9 @@ def edit_list(handle: List, shape: Shape, old: list[Value], new: list[Value], re
         to_old = match_items(item, new, old, read.sources)
         to_read = _match_stored(item, old, read.values)
     else:
-        to_stored = _match_stored(item, current, read.values)
-        matched = match_edits(item, old, new, current, {at: read.values[place] for at, place in to_stored.items()})
-        if matched is None:
-            return
-        to_old, from_current = matched
-        to_read = {origin: to_stored[at] for at, origin in from_current.items() if at in to_stored}
+        to_read = _match_stored(item, current, read.values)
+        stored = {at: read.values[place] for at, place in to_read.items()}
+        old, new, to_old = rebased_list(shape, old, new, current, stored)
     if read.on_replaced is not None and _has_replaced_item(item, old, new, to_old):
         read.on_replaced(item.identity)
     if read.names is None and item.kind == "map":
@@ -245,37 +247,22 @@ def edit_list(handle: List, shape: Shape, old: list[Value], new: list[Value], re
             handle[place] = Map
             _edit_item(handle.map(place), item, {}, new[index])
 
-    # The base of a save may be older than the list that was read. Items that others have added since must not be
-    # removed, and those that others have removed must not be added again.
-    is_older = current is not None
-    known = to_read.values() if is_older else range(len(read.values))
-    added = [index for index in range(len(new)) if index not in (to_old if is_older else kept)]
+    # A save leaves the stored items that the model does not show.
+    is_save = current is not None
+    known = to_read.values() if is_save else range(len(read.values))
+    added = [index for index in range(len(new)) if index not in (to_old if is_save else kept)]
     if item.kind != "map":
         # A plain value that replaces another is an addition, even if the other one has been removed.
         unplaced = to_old.keys() - places.keys()
         added = sorted({*added, *(index for index in unplaced if not is_same(old[to_old[index]], new[index]))})
-    if current is not None:
-        added = [index for index in added if not _is_added_already(item, new[index], old, current)]
     removed = {to_now[origin] for origin in known if origin in to_now} - set(places.values())
     shifted = {place: at for at, place in enumerate(place for place in range(len(handle)) if place not in removed)}
     remove_at(handle, removed)
     places = {index: shifted[place] for index, place in places.items()}
-    order = [to_old[index] for index in kept] if is_older else list(kept.values())
+    order = [to_old[index] for index in kept] if is_save else list(kept.values())
     if order != sorted(order):
         places = _move(handle, places)
     _insert(handle, item, new, added, places)
-
-
-def _is_added_already(item: Shape, value: Value, old: list[Value], current: list[Value]) -> bool:
-    """Whether an earlier save of the same edit has added this item, as when a web form is submitted twice.
-
-    An item without an id never counts, since the program may want several equal ones.
-    """
-    if id_of(value) is None:
-        return False
-    is_there = any(is_equal(item, value, other) for other in current)
-    was_there = any(is_equal(item, value, other) for other in old)
-    return is_there and not was_there
 
 
 def _has_replaced_item(item: Shape, old: list[Value], new: list[Value], to_old: Matches) -> bool:

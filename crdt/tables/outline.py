@@ -59,6 +59,8 @@ class ShapeOutline(msgspec.Struct, frozen=True, omit_defaults=True):
     fields: dict[str, int] = {}
     entries: int | None = None
     identity: str = "id"
+    declared_kind: Literal["map", "list", "set"] | None = None  # if it differs from ``kind``
+    item: int | None = None
 
 
 class FieldOutline(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -108,7 +110,7 @@ def outline_of(model: Model) -> Outline:
     """Return the schema of ``model``, for a node that lacks its class."""
     writer = _TypeWriter()
     described = writer.describe(model.root, (), ())
-    return Outline(shape_outlines(model.shape), described, writer.is_complete)
+    return Outline(shape_outlines(model.shape, is_declared=True), described, writer.is_complete)
 
 
 def has_all_defaults(outline: TypeOutline) -> bool:
@@ -130,10 +132,11 @@ def has_validators(model: Model) -> bool:
     return any("" in settings or "func" in settings for settings in map(_settings_of, metadata))
 
 
-def shape_outlines(root: Shape) -> tuple[ShapeOutline, ...]:
+def shape_outlines(root: Shape, *, is_declared: bool = False) -> tuple[ShapeOutline, ...]:
+    """Describe how values are stored. If ``is_declared``, also describe how ``save`` merges the plain ones."""
     shapes = [root]
     for shape in shapes:
-        parts = dict.fromkeys((*shape.fields.values(), shape.entries))
+        parts = dict.fromkeys((*shape.fields.values(), shape.entries, shape.item if is_declared else None))
         shapes += [part for part in parts if part is not None and part not in shapes]
     return tuple(
         ShapeOutline(
@@ -141,6 +144,8 @@ def shape_outlines(root: Shape) -> tuple[ShapeOutline, ...]:
             {key: shapes.index(field) for key, field in shape.fields.items()},
             None if shape.entries is None else shapes.index(shape.entries),
             shape.identity,
+            shape.declared_kind if is_declared and shape.declared_kind != shape.kind else None,  # type: ignore[arg-type]
+            shapes.index(shape.item) if is_declared and shape.item is not None else None,
         )
         for shape in shapes
     )

@@ -101,6 +101,8 @@ def _shape_of(outlines: tuple[ShapeOutline, ...]) -> Shape:
         shape.fields = {key: shapes[index] for key, index in outline.fields.items()}
         shape.entries = None if outline.entries is None else shapes[outline.entries]
         shape.identity = outline.identity
+        shape.declared_kind = outline.declared_kind or outline.kind
+        shape.item = shape.entries if outline.item is None else shapes[outline.item]
     return shapes[0]
 
 
@@ -108,8 +110,8 @@ def _add_classes(shape: Shape, outline: TypeOutline) -> None:
     """Set ``Shape.cls``, which the outlines of shapes lack."""
     if outline.cls in SPELLED_TYPES:
         shape.cls = outline.cls
-    if shape.entries is not None and outline.parts:
-        _add_classes(shape.entries, outline.parts[-1])
+    if (part := shape.entries or shape.item) is not None and outline.parts:
+        _add_classes(part, outline.parts[-1])
     for field in outline.fields:
         if field.key in shape.fields:
             _add_classes(shape.fields[field.key], field.type)

@@ -36,6 +36,9 @@ class Shape:
 
     def __init__(self) -> None:
         self.kind = "register"
+        # Inside a plain value, all is stored in one register. ``save`` still merges it as the kind that it declares.
+        self.declared_kind = "register"
+        self.item: Shape | None = None  # of a list, also if its items are plain values
         self.fields: dict[str, Shape] = {}
         self.entries: Shape | None = None
         self.identity = "id"  # the field by which an item of a list is recognised
@@ -110,21 +113,24 @@ class ShapeBuilder:
             return self._shape(present, removable, markers)
         shape = Shape()
         if chosen := [marker for marker in markers if is_marker(marker)]:
-            shape.kind = _marked_kind(form, chosen[0], inside)
+            shape.kind = shape.declared_kind = _marked_kind(form, chosen[0], inside)
             return shape
         if (form, inside) in self._known:
             return self._known[form, inside]
         self._known[form, inside] = shape  # before its fields, which may refer to it
         if form.cls in SPELLED_TYPES:
             shape.cls = form.cls
+        shape.declared_kind = _kind_of(form)
         if inside is not _Inside.VALUE:
-            shape.kind = _kind_of(form)
+            shape.kind = shape.declared_kind
         if form.fields:
             self._add_fields(shape, form, inside if shape.kind == "map" else _Inside.VALUE)
         elif form.kind == "dict":
             shape.entries = self._shape(form.parts[1], removable)
         elif shape.kind == "list" and inside is _Inside.RECORD and _kind_of(form.parts[0]) == "map":
-            shape.entries = self._shape(form.parts[0], _Inside.ITEM)
+            shape.item = shape.entries = self._shape(form.parts[0], _Inside.ITEM)
+        elif shape.declared_kind == "list":
+            shape.item = self._shape(form.parts[0], _Inside.VALUE)
         else:
             for part in form.parts:
                 self._shape(part, _Inside.VALUE)

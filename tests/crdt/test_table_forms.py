@@ -393,13 +393,16 @@ def test_a_save_of_items_without_an_id_keeps_each_visible_edit_on_its_item_or_is
         table["x"] = model([*theirs.values()])
         both = [n for n in base if base[n] not in (ours.get(n), theirs.get(n))]
         expected = {n: ours.get(n) if ours.get(n) != base.get(n) else theirs.get(n) for n in ours | theirs}
+        for n in set(both) & ours.keys() & theirs.keys():
+            changes = {key: value for key, value in vars(ours[n]).items() if value != getattr(base[n], key)}
+            expected[n] = replace(theirs[n], **changes)
         try:
             table.save("x", model([*ours.values()]), base=model([*base.values()]))
         except InvalidValue as refusal:
             assert both and "`id`" in str(refusal)
             expected = theirs
         else:
-            assert all(ours.get(n) == theirs.get(n) for n in both)
+            assert all((n in ours) == (n in theirs) for n in both)
         assert sorted(map(astuple, table["x"].items)) == sorted(astuple(it) for it in expected.values() if it)
 
 

@@ -1,6 +1,6 @@
 """Two forms with one base edit a list without ids. The oracle knows each item by a key that the table never sees."""
 
-from dataclasses import dataclass, field, make_dataclass, replace
+from dataclasses import astuple, dataclass, field, make_dataclass, replace
 from random import Random
 
 import pytest
@@ -82,6 +82,17 @@ def single_edits(base, items):
                 yield [*keys[:at], None, *keys[at:]]
 
 
+def merged_fields(base, one, other):
+    """The item with both changes, if they are in different fields or cells."""
+    if type(base) not in (list, Line):
+        return None
+    fields = [*zip(*(item if type(item) is list else astuple(item) for item in (base, one, other)), strict=True)]
+    if any(len({*versions}) == 3 for versions in fields):
+        return None
+    merged = [first if second == old else second for old, first, second in fields]
+    return merged if type(base) is list else Line(*merged)
+
+
 def merges(base, *edits):
     """The right results of two edits, each a list of (key, value). There is none if they conflict."""
     kept = [{key: value for key, value in edit if key is not None} for edit in edits]
@@ -94,7 +105,10 @@ def merges(base, *edits):
     for key, value in enumerate(base):
         fates = [fate for side in kept if (fate := [side[key]] if key in side else []) != [value]] or [[value]]
         if fates[0] != fates[-1]:
-            return []
+            both = merged_fields(value, *fates[0], *fates[-1]) if all(fates) else None
+            if both is None:
+                return []
+            fates = [[both]]
         merged.append(fates[0])
     return [
         [value for added, fate in zip(slots, [*merged, []], strict=True) for value in added[::order] + fate]
@@ -152,6 +166,10 @@ def test_edits_of_different_positions_and_appends_are_merged(kind):
         first, second = (form + more for form, more in zip(forms, appended, strict=True))
         result = save(base, first, second)
         expected += appended[0] + appended[1]
+        are_tags = kind == "strings" and all(len({*items}) == len(items) for items in (base, first, second))
+        if are_tags and len({*expected}) < len(expected):
+            assert result in (None, [*dict.fromkeys(expected)]), (base, first, second)
+            continue
         if kind == "models" and any(appended):  # a name that has moved takes its line along
             result, expected = sorted(result, key=repr), sorted(expected, key=repr)
         assert result == expected, (base, first, second)
@@ -165,7 +183,7 @@ def test_a_save_of_a_list_that_has_not_changed_gives_the_form(kind):
         assert save(some_list(rng, kind, 0), form) == form
 
 
-def test_all_additions_and_removals_of_tags_are_applied():
+def test_additions_and_removals_of_tags_are_applied_unless_both_may_have_changed_one():
     rng, save = Random(1), saver(str)
     for _ in range(300):
         base = rng.sample("abcde", rng.randrange(5))
@@ -173,7 +191,12 @@ def test_all_additions_and_removals_of_tags_are_applied():
             [tag for tag in base if rng.random() < 0.6] + rng.sample(new, rng.randrange(3)) for new in ("pqr", "xyz")
         )
         expected = ({*first} & {*second}) | ({*first, *second} - {*base})
-        assert sorted(save(base, first, second)) == sorted(expected)
+        result = save(base, first, second)
+        if result is None:
+            assert base[-1] not in first or base[-1] not in second  # what was appended may be that tag, reworded
+            assert {*base} - {*first} and {*base} - {*second}
+        else:
+            assert sorted(result) == sorted(expected)
 
 
 @pytest.mark.parametrize("kind", ["bools", "lists", "models"])
@@ -205,7 +228,7 @@ def teas(*quantities):
         (int, [8, 8, 8], [8, 4, 8], [8, 6, 8], None),
         (int, [7, 8, 9], [7, 4, 9], [7, 6, 9], None),
         (str, ["ann", "bob", "cy"], ["ann", "dan", "cy"], ["ann", "eve", "cy"], None),
-        (list[int], [[1, 2], [3, 4]], [[8, 2], [3, 4]], [[1, 9], [3, 4]], None),
+        (list[int], [[1, 2], [3, 4]], [[8, 2], [3, 4]], [[1, 9], [3, 4]], [[8, 9], [3, 4]]),
         (Line, teas(1, 2), teas(1, 3), teas(2, 2), teas(2, 3)),
         (Line, teas(1, 2), teas(2, 3), [Line("tea", 1), Line("tea", 2, True)], None),
         (Line, teas(1, 2), teas(2, 3), teas(1), None),
