@@ -34,7 +34,7 @@ from gossamer.crdt.types.text import CHUNK, Text
 
 
 class RecordCopy(NamedTuple):
-    """The parts of a ``StoredRecord`` by which a client's edit finds its list items again."""
+    """The parts of a ``StoredRecord`` by which an edit finds its list items again."""
 
     value: Value
     item_names: dict[Keys, list[Name]]
@@ -45,8 +45,8 @@ class EditOrigin(NamedTuple):
 
     For ``Table.edit``, ``stored`` is the record as the block read it, and ``sources`` has the program's object for each
     plain dict. For ``Table.save``, ``stored`` is the record as it is now, and ``current`` is the same as the model
-    would write it. ``base`` is then the version that the program began with, which may be older. A client's edit is a
-    save that also has a ``copy`` of that version.
+    would write it. ``base`` is then the version that the program began with, which may be older. An edit of a record
+    that has changed meanwhile is a save that also has a ``copy`` of that version.
     """
 
     stored: StoredRecord
@@ -60,7 +60,7 @@ class ListAsRead(NamedTuple):
     """A list as it was stored when the program read it. ``names`` are those of its items, if it has any.
 
     ``sources`` and ``current`` are those of the ``EditOrigin``. ``on_replaced`` is called with the name of the items'
-    first field, if an item is replaced by a new one with the same value there. If it ``is_copy``, a client's edit has
+    first field, if an item is replaced by a new one with the same value there. If it ``is_copy``, an edit has
     read it earlier, and follows its items as objects and by their names.
     """
 

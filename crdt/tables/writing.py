@@ -219,7 +219,7 @@ class RecordWriter:
             edit_object(handle, shape, old, new)
 
     def _list_as_read(self, path: Keys, shape: Shape, default: list[Value]) -> ListAsRead:
-        # Plain values have no names by which a client's edit could find them, so it matches them as a save does.
+        # Plain values have no names by which an edit could find them, so it matches them as a save does.
         is_copy = self._origin.copy is not None and shape.entries is not None
         read = self._read if is_copy else self._origin.stored
         values = _value_at(read.value, path)
