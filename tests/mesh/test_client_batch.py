@@ -77,10 +77,10 @@ def test_a_batch_equals_a_transaction(seed):
             writes = [drawn(10 * number + step) for step in range(rng.randint(1, 4))]
             try:
                 in_twin(writes)
-            except KeyError as expected:
-                with pytest.raises(KeyError) as raised:
+            except (KeyError, InvalidValue) as expected:  # a save may conflict with an earlier write of the batch
+                with pytest.raises(type(expected)) as raised:
                     shop.run(in_batch(writes))
-                assert raised.value.args == expected.args
+                assert str(raised.value) == str(expected)
                 outcomes.add("refused")
             else:
                 shop.run(in_batch(writes))
