@@ -29,7 +29,7 @@ class Outcome:
     broke: Broke | None = None
 
     def explain(self) -> str:
-        """Describe the result in one paragraph. The failure of an isolated world also lists its programs."""
+        """Describe the result in one paragraph. A failure also lists the programs."""
         if self.error is None:
             return f"{self.name} held with seed {self.seed}{self._caveat}"
         text = f"{self.name} broke: {describe_failure(self.error, with_values=True)} ({self.context()})"

@@ -1,4 +1,4 @@
-"""Explains the failure of an isolated world: how each program has ended, or where it waits."""
+"""Explains the failure of a world: how each program has ended, or where it waits."""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ from gossamer.sim.node import SimNode
 from gossamer.sim.program import app_of
 
 RECENT: deque[str] = deque(maxlen=100)  # the remarks of the last worlds, which the pytest plugin shows
-RECENT_FAULTS: deque[tuple[str, ...]] = deque(maxlen=100)  # the same for the faults of isolated worlds
+RECENT_FAULTS: deque[tuple[str, ...]] = deque(maxlen=100)  # the same for their faults
 
 
 def kinds_in_effect(faults: Iterable[Fault]) -> tuple[str, ...]:

@@ -13,7 +13,7 @@ from typing import Any, Final, NoReturn, TypeVarTuple
 from gossamer.sim.base.errors import NotSimulated
 
 _INSTEAD = "replace the code that needs it in the test"
-_ON_A_HOST = "call it in the program of a host of World(isolated=True)"
+_ON_A_HOST = "call it in the program of a host"
 Ts = TypeVarTuple("Ts")
 
 
@@ -55,14 +55,14 @@ for _method in dir(asyncio.AbstractEventLoop):
 
 _OUT_OF_IT = f"would escape the simulation: {_INSTEAD}"
 NO_SUBPROCESS = (
-    "a subprocess runs only on a host of World(isolated=True), and not on Windows. Otherwise replace it in the test. "
+    "a subprocess runs only on a host, and not on Windows. Otherwise replace it in the test. "
     "For Django's runserver, pass --noreload; for Flask, pass --no-reload or use_reloader=False"
 )
 NO_FORK = (
-    "fork is not simulated, since a subprocess would escape the simulation. On a host of World(isolated=True), start "
+    "fork is not simulated, since a subprocess would escape the simulation. On a host, start "
     "children with subprocess, or with the method 'spawn' of multiprocessing. For gunicorn, serve the app with "
     "waitress or uvicorn; for Celery, pass --pool=solo; for rq, pass --worker-class=rq.SimpleWorker. dramatiq "
-    "runs unchanged on an isolated host"
+    "runs unchanged"
 )
 
 # The owner, name and error message of each function that is refused while a world runs.

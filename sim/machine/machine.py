@@ -88,7 +88,7 @@ class Machine:
         self.clock = WallClock()
         self.readings = Readings()
         self.disk = Disk(seed.stream(f"disk/{name}"), trace)
-        self.files: FileSystem | None = None  # of a host in a world with disks
+        self.files: FileSystem | None = None  # of a host
         self.powered = True
         self.epoch = 0  # processes started so far
         self.process: Process | None = None  # the current one of its first program, or the last
@@ -166,7 +166,7 @@ class Process:
         self.machine = machine
         self.name = name or f"{machine.name}/{machine.epoch}"
         self.loop = machine.loop
-        self.pid = 0  # only the hosts of an isolated world have simulated ones
+        self.pid = 0  # only the processes of hosts have simulated ones
         self.parent: Process | None = None  # of a child process
         self.group = 0  # the id of its process group
         self.session = 0

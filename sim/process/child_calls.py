@@ -20,7 +20,7 @@ from gossamer.sim.process.pids import PIDS
 from gossamer.sim.process.scheduler import Scheduler
 from gossamer.sim.process.shutdown import disarm_at_end
 from gossamer.sim.process.signals import Signals
-from gossamer.sim.process.stand_ins import Function, isolated_stand_in
+from gossamer.sim.process.stand_ins import Function, host_stand_in
 from gossamer.sim.sockets.connection import os_error
 from gossamer.sim.sockets.descriptors import OpenFile
 from gossamer.sim.sockets.real_files import RealFile, open_file_of, open_null
@@ -32,8 +32,8 @@ _IS_CHDIR_NAMED = sys.version_info >= (3, 12, 2) or (3, 11, 8) <= sys.version_in
 _NO_DIRECTORY = "noexec:chdir" if _IS_CHDIR_NAMED else "noexec"
 
 
-@isolated_stand_in(subprocess, "_fork_exec")
-@isolated_stand_in(_posixsubprocess, "fork_exec")
+@host_stand_in(subprocess, "_fork_exec")
+@host_stand_in(_posixsubprocess, "fork_exec")
 def _fork_exec(
     scheduler: Scheduler,
     _: Function,
@@ -114,7 +114,7 @@ def _inherited_files(scheduler: Scheduler, streams: Sequence[int], numbers: Sequ
     return files
 
 
-@isolated_stand_in(os, "posix_spawn", "posix_spawnp")
+@host_stand_in(os, "posix_spawn", "posix_spawnp")
 def _refuse_spawn(_: Scheduler, original: Function, *args: object, **options: object) -> None:
     raise NotSimulated(f"os.{original.__name__} is not simulated: start the child with subprocess")
 
@@ -150,7 +150,7 @@ def _wait_for_child(scheduler: Scheduler, pid: int, options: int) -> Child | Non
     return ended
 
 
-@isolated_stand_in(os, "waitpid", "wait")
+@host_stand_in(os, "waitpid", "wait")
 def _wait(scheduler: Scheduler, _: Function, pid: int = -1, options: int = 0) -> tuple[int, int]:
     child = _wait_for_child(scheduler, pid, options)
     if child is None or child.status is None:
@@ -158,7 +158,7 @@ def _wait(scheduler: Scheduler, _: Function, pid: int = -1, options: int = 0) ->
     return child.process.pid, -child.status if child.status < 0 else child.status << 8
 
 
-@isolated_stand_in(os, "waitid")
+@host_stand_in(os, "waitid")
 def _wait_by_kind(scheduler: Scheduler, _: Function, kind: int, identity: int, options: int) -> Any:
     pids = {os.P_ALL: -1, os.P_PID: identity, os.P_PGID: -identity}
     if kind not in pids:
@@ -170,24 +170,24 @@ def _wait_by_kind(scheduler: Scheduler, _: Function, kind: int, identity: int, o
     return os.waitid_result((child.process.pid, os.getuid(), signal.SIGCHLD, abs(child.status), code))
 
 
-@isolated_stand_in(os, "wait3", "wait4")
+@host_stand_in(os, "wait3", "wait4")
 def _refuse_usage(_: Scheduler, original: Function, *args: object) -> None:
     raise NotSimulated(f"os.{original.__name__} is not simulated, since a child uses no CPU time: use os.waitpid")
 
 
-@isolated_stand_in(os, "pidfd_open")
+@host_stand_in(os, "pidfd_open")
 def _open_pid(*_: object, **__: object) -> None:
     raise os_error(errno.ENOSYS)  # as on a kernel before 5.3, for which libraries have another way
 
 
-@isolated_stand_in(os, "kill")
+@host_stand_in(os, "kill")
 def _kill(scheduler: Scheduler, original: Function, pid: int, number: int) -> None:
     child = scheduler.locals[Family].unreaped.get(pid)
     if child is None or child.status is None:  # a zombie accepts signals
         original(pid, number)
 
 
-@isolated_stand_in(os, "abort")
+@host_stand_in(os, "abort")
 def _abort(scheduler: Scheduler, _: Function) -> None:
     signals: Signals = scheduler.locals[Signals]
     signals.received.add(signal.SIGABRT)
@@ -198,7 +198,7 @@ def _abort(scheduler: Scheduler, _: Function) -> None:
 
 
 def _disarming(kind: type, **attributes: object) -> None:
-    @isolated_stand_in(kind, "__init__")
+    @host_stand_in(kind, "__init__")
     def create(scheduler: Scheduler, original: Function, value: object, /, *args: Any, **options: Any) -> None:
         __tracebackhide__ = True
         disarm_at_end(scheduler.process, value, **attributes)

@@ -30,9 +30,7 @@ class EntryPoint(NamedTuple):
     app: AppModules | None
 
 
-def entry_point(
-    main: Main, args: Collection[str], reloaded: Collection[str], shared: Collection[str], *, is_isolated: bool
-) -> EntryPoint:
+def entry_point(main: Main, args: Collection[str], reloaded: Collection[str], shared: Collection[str]) -> EntryPoint:
     """Find the program without running any of it. Raises ``TypeError`` and ``ValueError``."""
     if any(isinstance(names, str) for names in (args, reloaded, shared)):
         raise TypeError("args, reload and share must be lists of strings")
@@ -51,7 +49,7 @@ def entry_point(
         script = Path(name).resolve()
         if not script.is_file():
             raise ValueError(f"there is no script {name} (looked for {script})")
-        app = AppModules(script.parent, reloaded, shared, is_isolated=is_isolated)
+        app = AppModules(script.parent, reloaded, shared)
         return EntryPoint(name, partial(run_script, script), app)
     module, _, function = name.partition(":")
     if module.endswith(".py") or not all(part.isidentifier() for part in module.split(".")):
@@ -61,8 +59,8 @@ def entry_point(
     is_installed = is_of_library(str(folder))
     if is_installed:  # a server such as uvicorn, which loads the app from the working directory
         folder = Path.cwd()
-    app = AppModules(folder, [package, *reloaded], shared, is_isolated=is_isolated)
-    if is_isolated and is_installed and package not in shared:
+    app = AppModules(folder, [package, *reloaded], shared)
+    if is_installed and package not in shared:
         app.reload_add_ons(package)
     if function:
         return EntryPoint(module, lambda: _call(pkgutil.resolve_name(name)), app)

@@ -22,11 +22,11 @@ from gossamer.sim.process.file_objects import close_for_finalizer
 from gossamer.sim.process.scheduler import Scheduler
 from gossamer.sim.process.shutdown import disarm_at_end
 from gossamer.sim.process.stand_ins import (
-    ISOLATED_STAND_INS,
+    HOST_STAND_INS,
     STAND_INS,
     Function,
-    is_isolated,
-    isolated_stand_in,
+    host_stand_in,
+    is_on_host,
     stand_in,
 )
 from gossamer.sim.sockets.connection import os_error
@@ -139,10 +139,10 @@ def _rebuild_semaphore(scheduler: Scheduler, original: Function, lock: Any, stat
     _attach(lock, Semaphore(kernel, counter, kind, maxvalue))
 
 
-def _isolated_kernel() -> Kernel | None:
-    """Return the kernel of the calling code, if that runs on an isolated host."""
+def _kernel_of_host() -> Kernel | None:
+    """Return the kernel of the calling code, if that runs on a host."""
     scheduler = Scheduler.here()
-    if scheduler is None or not is_isolated(scheduler):
+    if scheduler is None or not is_on_host(scheduler):
         return None
     return scheduler.loop.kernels.current()
 
@@ -155,12 +155,12 @@ class _RawSemaphoreType(type):
 
 
 class _RawSemaphore(_REAL_SEMAPHORE, metaclass=_RawSemaphoreType):  # type: ignore[misc]
-    """Replaces ``_multiprocessing.SemLock``, on which loky builds its own locks. It is real outside isolated hosts."""
+    """Replaces ``_multiprocessing.SemLock``, on which loky builds its own locks. It is real outside hosts."""
 
     def __new__(cls, kind: int, value: int, maxvalue: int, name: str, unlink: bool) -> Any:
         if cls is not _RawSemaphore:  # a subclass needs an instance of its own
             return super().__new__(cls, kind, value, maxvalue, name, unlink)
-        kernel = _isolated_kernel()
+        kernel = _kernel_of_host()
         if kernel is None:
             return _REAL_SEMAPHORE(kind, value, maxvalue, name, unlink)
         if value < 0:
@@ -175,7 +175,7 @@ class _RawSemaphore(_REAL_SEMAPHORE, metaclass=_RawSemaphoreType):  # type: igno
 
     @classmethod
     def _rebuild(cls, handle: int, kind: int, maxvalue: int, name: str | None) -> Any:
-        kernel = _isolated_kernel()
+        kernel = _kernel_of_host()
         if kernel is not None:
             counter = kernel.semaphores.get(handle) if name is None else kernel.semaphore_names.get(name)
             if isinstance(counter, _Counter):
@@ -183,10 +183,10 @@ class _RawSemaphore(_REAL_SEMAPHORE, metaclass=_RawSemaphoreType):  # type: igno
         return _REAL_SEMAPHORE._rebuild(handle, kind, maxvalue, name)  # the test may have made it
 
 
-ISOLATED_STAND_INS.append((_multiprocessing, "SemLock", lambda _: _RawSemaphore))
+HOST_STAND_INS.append((_multiprocessing, "SemLock", lambda _: _RawSemaphore))
 
 
-@isolated_stand_in(_multiprocessing, "sem_unlink")
+@host_stand_in(_multiprocessing, "sem_unlink")
 def _remove_semaphore(scheduler: Scheduler, original: Function, name: str) -> None:
     if scheduler.loop.kernels.current().semaphore_names.pop(name, None) is None:
         original(name)
@@ -206,9 +206,9 @@ _LEFT_OVER: dict[str, int] = {}  # the memory of the last world that left any, w
 
 
 def _memory_with(scheduler: Scheduler | None, path: str) -> dict[str, int]:
-    """Return the caller's shared memory, or that of another host with ``path``. An isolated host sees no other."""
+    """Return the caller's shared memory, or else any with ``path``. A host sees only its own."""
     own = _LEFT_OVER if scheduler is None else scheduler.loop.kernels.current().shared_memory
-    others = [] if scheduler is not None and is_isolated(scheduler) else [it.shared_memory for it in _WITH_MEMORY]
+    others = [] if scheduler is not None and is_on_host(scheduler) else [it.shared_memory for it in _WITH_MEMORY]
     candidates = [*others, own] if scheduler is None else [own, *others]
     return next((memory for memory in candidates if path in memory), own)
 

@@ -17,7 +17,7 @@ from gossamer.sim.process.foreign_loops import refuse_foreign_loops
 from gossamer.sim.process.pids import adapt_psutil
 from gossamer.sim.process.prometheus import watch_metrics
 from gossamer.sim.process.scheduler import Scheduler
-from gossamer.sim.process.stand_ins import Function, dispatching, isolated_stand_in, stand_in
+from gossamer.sim.process.stand_ins import Function, dispatching, host_stand_in, stand_in
 
 # These keep their steps, channels and callbacks in sets, whose order depends on hashes and memory addresses.
 _ITERATE_OVER_SETS = ("celery.bootsteps", "kombu.asynchronous.hub", "kombu.transport.redis")
@@ -75,13 +75,13 @@ def adapt_libraries() -> None:
     refuse_foreign_loops()
 
 
-def adapt_reloaded(module: Any, of_test: Any, *, is_isolated: bool) -> None:
+def adapt_reloaded(module: Any, of_test: Any) -> None:
     """Adapt a library that the calling process has just loaded for itself. ``of_test`` is the test's copy, or None."""
     if module.__name__ == "prometheus_client":
         # These measure the real process, so a page of metrics would have another length in each run.
         module.PROCESS_COLLECTOR.collect = module.GC_COLLECTOR.collect = list
         watch_metrics(module, of_test)
-    elif is_isolated and module.__name__ in _ITERATE_OVER_SETS:
+    elif module.__name__ in _ITERATE_OVER_SETS:
         module.set = _OrderedSet
 
 
@@ -129,7 +129,7 @@ def _change_in_place(target: Any, function: Function) -> None:
     target.__code__ = forward.__code__
 
 
-@isolated_stand_in(os, "getloadavg")
+@host_stand_in(os, "getloadavg")
 def _get_load(_: Scheduler, __: Function) -> tuple[float, float, float]:
     """Report no load, as simulated code takes no time. Celery sends the load, so the real one would change each run."""
     return 0.0, 0.0, 0.0

@@ -18,7 +18,7 @@ from gossamer.sim.base.errors import Deadlock
 from gossamer.sim.base.place import is_of_library
 from gossamer.sim.machine.machine import Process
 from gossamer.sim.process.scheduler import Scheduler, SimThread
-from gossamer.sim.process.stand_ins import ISOLATED_STAND_INS, STAND_INS, Function, isolated_stand_in, stand_in
+from gossamer.sim.process.stand_ins import HOST_STAND_INS, STAND_INS, Function, host_stand_in, stand_in
 
 # In a world without simulated threads, a lock that is taken may be held by a real thread. So the caller first waits for
 # this number of real seconds.
@@ -108,7 +108,7 @@ def _waking(original: Function) -> Function:
 STAND_INS += [(kind, name, _waking) for kind in (_LOCK, _RLOCK) for name in ("release", "__exit__")]
 STAND_INS += [(queue.SimpleQueue, name, _waking) for name in ("put", "put_nowait")]
 STAND_INS.append((_RLOCK, "_release_save", _waking))
-ISOLATED_STAND_INS += [(_SEMAPHORE, name, _waking) for name in ("release", "__exit__")]
+HOST_STAND_INS += [(_SEMAPHORE, name, _waking) for name in ("release", "__exit__")]
 
 
 @cache
@@ -147,7 +147,7 @@ def _acquire(scheduler: Scheduler, original: Function, lock: Any, blocking: bool
     return is_taken
 
 
-@isolated_stand_in(_SEMAPHORE, "acquire", "__enter__")
+@host_stand_in(_SEMAPHORE, "acquire", "__enter__")
 def _acquire_semaphore(
     scheduler: Scheduler, _: Function, semaphore: Any, block: bool = True, timeout: float | None = None
 ) -> bool:

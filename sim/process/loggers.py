@@ -1,4 +1,4 @@
-"""Gives each isolated process its own configuration of ``logging``.
+"""Gives each process of a host its own configuration of ``logging``.
 
 The logger objects stay shared, since shared libraries keep them in their globals, and a test finds them by name. What
 a process assigns to them holds only during its turns. So each process starts from the test's configuration.
@@ -13,7 +13,7 @@ from typing import Any
 
 from gossamer.sim.process.modules import own_globals
 from gossamer.sim.process.scheduler import Scheduler
-from gossamer.sim.process.stand_ins import Function, isolated_stand_in
+from gossamer.sim.process.stand_ins import Function, host_stand_in
 
 
 def begin_logging() -> None:
@@ -37,26 +37,26 @@ def _known_names(scheduler: Scheduler) -> set[str]:
     return names
 
 
-@isolated_stand_in(Logger, "__setattr__")
+@host_stand_in(Logger, "__setattr__")
 def _assign(scheduler: Scheduler, original: Function, logger: Logger, name: str, value: object) -> None:
     if (own := own_globals(scheduler)) is not None and _is_shared(logger):
         own.attributes.claim(logger, name)
     original(logger, name, value)
 
 
-@isolated_stand_in(logging.Filterer, "addFilter", "removeFilter")
+@host_stand_in(logging.Filterer, "addFilter", "removeFilter")
 def _change_filters(_: Scheduler, original: Function, filterer: logging.Filterer, filter: object) -> None:
     filterer.filters = [*filterer.filters]
     original(filterer, filter)
 
 
-@isolated_stand_in(Logger, "isEnabledFor")
+@host_stand_in(Logger, "isEnabledFor")
 def _is_enabled(_: Scheduler, __: Function, logger: Logger, level: int) -> bool:
     """Bypass the logger's cache, which holds the answers for the test's levels."""
     return not logger.disabled and level > logger.manager.disable and level >= logger.getEffectiveLevel()
 
 
-@isolated_stand_in(logging.Manager, "getLogger")
+@host_stand_in(logging.Manager, "getLogger")
 def _get_logger(scheduler: Scheduler, original: Function, manager: Any, name: str) -> Any:
     own = own_globals(scheduler)
     if own is None or name in _known_names(scheduler):
@@ -80,7 +80,7 @@ def _get_logger(scheduler: Scheduler, original: Function, manager: Any, name: st
     return logger
 
 
-@isolated_stand_in(logging.config, "_handle_existing_loggers")
+@host_stand_in(logging.config, "_handle_existing_loggers")
 def _disable_existing(scheduler: Scheduler, original: Function, existing: list[str], *args: Any) -> None:
     """Let ``disable_existing_loggers`` reach only those that a real process would have by now."""
     own = own_globals(scheduler)

@@ -20,7 +20,7 @@ from typing import Any
 from gossamer.sim.process.modules import own_globals
 from gossamer.sim.process.scheduler import Scheduler
 from gossamer.sim.process.signals import Signals
-from gossamer.sim.process.stand_ins import Function, isolated_stand_in
+from gossamer.sim.process.stand_ins import Function, host_stand_in
 
 # A finalizer that runs after its world looks for its number among the test's, and must not find one.
 FIRST_FINALIZER = 1 << 40
@@ -88,21 +88,21 @@ def _finalize_all(scheduler: Scheduler) -> object:
     return None if scheduler.loop.kernels.table().is_alone else vars(util)["_exit_function"]()
 
 
-@isolated_stand_in(process.BaseProcess, "__init__")
-@isolated_stand_in(util.Finalize, "__init__")
-@isolated_stand_in(util, "register_after_fork", "get_temp_dir")
-@isolated_stand_in(managers.BaseProxy, "__init__")
-@isolated_stand_in(managers.BaseManager, "__init__")
-@isolated_stand_in(heap.BufferWrapper, "__init__")
-@isolated_stand_in(connection, "arbitrary_address")
-@isolated_stand_in(vars(resource_sharer).get("DupFd") or vars(resource_sharer)["DupSocket"], "__init__")
+@host_stand_in(process.BaseProcess, "__init__")
+@host_stand_in(util.Finalize, "__init__")
+@host_stand_in(util, "register_after_fork", "get_temp_dir")
+@host_stand_in(managers.BaseProxy, "__init__")
+@host_stand_in(managers.BaseManager, "__init__")
+@host_stand_in(heap.BufferWrapper, "__init__")
+@host_stand_in(connection, "arbitrary_address")
+@host_stand_in(vars(resource_sharer).get("DupFd") or vars(resource_sharer)["DupSocket"], "__init__")
 def _on_first_use(scheduler: Scheduler, original: Function, /, *args: Any, **options: Any) -> Any:
     __tracebackhide__ = True
     separate_state(scheduler)
     return original(*args, **options)
 
 
-@isolated_stand_in(util.Finalize, "__call__")
+@host_stand_in(util.Finalize, "__call__")
 def _finalize(scheduler: Scheduler, original: Function, finalizer: Any, reference: object = None) -> Any:
     assert scheduler.process is not None
     if finalizer._pid != scheduler.process.pid:

@@ -1,4 +1,4 @@
-"""Simulated process ids. An isolated process sees only those of its own machine. Each program leads a session."""
+"""Simulated process ids. A process sees only those of its own machine. Each program leads a session."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 
 from gossamer.sim.machine.machine import Process
 from gossamer.sim.process.scheduler import Scheduler
-from gossamer.sim.process.stand_ins import Function, dispatching, isolated_stand_in
+from gossamer.sim.process.stand_ins import Function, dispatching, host_stand_in
 
 # No real process has such an id, since Linux stops at 2**22. So one that reaches a real system call harms nothing.
 PIDS = range(5_000_000, 10_000_000)
@@ -55,41 +55,41 @@ def real_proc_path(scheduler: Scheduler, path: str) -> str:
     return f"/proc/self{path[found.end() :]}" if found and int(found[1]) in _visible(scheduler) else path
 
 
-@isolated_stand_in(os, "getpid")
+@host_stand_in(os, "getpid")
 def _get_id(scheduler: Scheduler, _: Function) -> int:
     return find_process(scheduler, 0).pid
 
 
-@isolated_stand_in(os, "getpgrp", "getpgid")
+@host_stand_in(os, "getpgrp", "getpgid")
 def _get_group(scheduler: Scheduler, _: Function, pid: int = 0) -> int:
     return find_process(scheduler, pid).group
 
 
-@isolated_stand_in(os, "getsid")
+@host_stand_in(os, "getsid")
 def _get_session(scheduler: Scheduler, _: Function, pid: int) -> int:
     return find_process(scheduler, pid).session
 
 
-@isolated_stand_in(os, "getppid")
+@host_stand_in(os, "getppid")
 def _get_parent(scheduler: Scheduler, _: Function) -> int:
     parent = find_process(scheduler, 0).parent
     return parent.pid if parent is not None and parent.alive else INIT
 
 
-@isolated_stand_in(os, "setpgrp", "setpgid")
+@host_stand_in(os, "setpgrp", "setpgid")
 def _set_group(scheduler: Scheduler, _: Function, pid: int = 0, group: int = 0) -> None:
     process = find_process(scheduler, pid)
     process.group = group or process.pid
 
 
-@isolated_stand_in(os, "setsid")
+@host_stand_in(os, "setsid")
 def _new_session(scheduler: Scheduler, _: Function) -> None:
     process = find_process(scheduler, 0)
     process.session = process.pid
     process.group = process.pid
 
 
-@isolated_stand_in(os, "register_at_fork")
+@host_stand_in(os, "register_at_fork")
 def _ignore(_: Scheduler, __: Function, *args: object, **options: object) -> None:
     """Do nothing, since a simulated process never forks."""
 
@@ -101,7 +101,7 @@ def _real_pid(scheduler: Scheduler, pid: int) -> int:
         return os.getpid()
 
 
-@isolated_stand_in(os, "sched_getaffinity")
+@host_stand_in(os, "sched_getaffinity")
 def _get_affinity(scheduler: Scheduler, original: Function, pid: int) -> Any:
     return original(_real_pid(scheduler, pid))
 
@@ -116,6 +116,6 @@ def adapt_psutil(platform: Any) -> None:
     def exists(scheduler: Scheduler, _: Function, pid: int) -> bool:
         return pid == INIT or pid in _visible(scheduler)
 
-    platform.Process.__init__ = dispatching(open_process, platform.Process.__init__, if_isolated=True)
-    platform.pid_exists = dispatching(exists, platform.pid_exists, if_isolated=True)
-    platform.pids = dispatching(lambda scheduler, _: [*_visible(scheduler)], platform.pids, if_isolated=True)
+    platform.Process.__init__ = dispatching(open_process, platform.Process.__init__, only_on_hosts=True)
+    platform.pid_exists = dispatching(exists, platform.pid_exists, only_on_hosts=True)
+    platform.pids = dispatching(lambda scheduler, _: [*_visible(scheduler)], platform.pids, only_on_hosts=True)

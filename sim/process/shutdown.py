@@ -11,7 +11,7 @@ from gossamer.sim.process.modules import close_log_handlers
 from gossamer.sim.process.open_files import OpenFiles
 from gossamer.sim.process.scheduler import Scheduler
 from gossamer.sim.process.signals import Signals, run_finalizers
-from gossamer.sim.process.stand_ins import Function, isolated_stand_in
+from gossamer.sim.process.stand_ins import Function, host_stand_in
 from gossamer.sim.process.threads import join_all
 
 
@@ -21,7 +21,7 @@ def stop_library_threads(process: Process) -> None:
         signals.before_joining.pop()()
 
 
-@isolated_stand_in(threading, "_shutdown")  # a child of ``multiprocessing`` calls it
+@host_stand_in(threading, "_shutdown")  # a child of ``multiprocessing`` calls it
 def finish_threads(scheduler: Scheduler, _: Function | None = None) -> None:
     assert scheduler.process is not None
     stop_library_threads(scheduler.process)

@@ -19,8 +19,8 @@ F = TypeVar("F", bound=Function)
 STAND_INS: list[tuple[Any, str, Callable[[Function], Function]]] = []
 """A module or class, the name of its function, and what makes the replacement from the original."""
 
-ISOLATED_STAND_INS: list[tuple[Any, str, Callable[[Function], Function]]] = []
-"""The patches that only an isolated world installs, so that they cost other worlds nothing."""
+HOST_STAND_INS: list[tuple[Any, str, Callable[[Function], Function]]] = []
+"""The patches that a world installs with its first host, so that they cost worlds of bare nodes nothing."""
 
 
 def stand_in(owner: object, *names: str) -> Callable[[F], F]:
@@ -33,30 +33,30 @@ def stand_in(owner: object, *names: str) -> Callable[[F], F]:
     return register
 
 
-def isolated_stand_in(owner: object, *names: str) -> Callable[[F], F]:
-    """Like ``stand_in``, but only for the hosts of an isolated world."""
+def host_stand_in(owner: object, *names: str) -> Callable[[F], F]:
+    """Like ``stand_in``, but only for the processes of hosts."""
 
     def register(function: F) -> F:
-        make = partial(dispatching, function, if_isolated=True)
-        ISOLATED_STAND_INS.extend((owner, name, make) for name in names if hasattr(owner, name))
+        make = partial(dispatching, function, only_on_hosts=True)
+        HOST_STAND_INS.extend((owner, name, make) for name in names if hasattr(owner, name))
         return function
 
     return register
 
 
-def is_isolated(scheduler: Scheduler) -> bool:
-    """Whether the calling code runs on a host of an isolated world."""
+def is_on_host(scheduler: Scheduler) -> bool:
+    """Whether the calling code runs on a host."""
     process = scheduler.process
     return process is not None and process.pid != 0
 
 
-def dispatching(function: Function, original: Function, *, if_isolated: bool = False) -> Function:
+def dispatching(function: Function, original: Function, *, only_on_hosts: bool = False) -> Function:
     """The replacement of ``original`` that ``stand_in`` describes."""
 
     def dispatch(*args: Any, **options: Any) -> Any:
         __tracebackhide__ = True
         scheduler = Scheduler.here()
-        if scheduler is None or (if_isolated and not is_isolated(scheduler)):
+        if scheduler is None or (only_on_hosts and not is_on_host(scheduler)):
             return original(*args, **options)
         return function(scheduler, original, *args, **options)
 

@@ -19,7 +19,7 @@ from gossamer.sim.process.multiprocessing_state import separate_state
 from gossamer.sim.process.pids import PIDS
 from gossamer.sim.process.scheduler import Scheduler
 from gossamer.sim.process.shutdown import disarm_at_end
-from gossamer.sim.process.stand_ins import Function, is_isolated, isolated_stand_in, stand_in
+from gossamer.sim.process.stand_ins import Function, host_stand_in, is_on_host, stand_in
 from gossamer.sim.process.threads import number_future
 from gossamer.sim.sockets.real_files import open_null
 
@@ -57,19 +57,19 @@ if _DEFAULT._default_context.get_start_method() == "fork":
 @stand_in(popen_forkserver, "Popen")
 def _start_from_server(scheduler: Scheduler, _: Function, child: Any) -> Any:
     """Start it as "spawn" does. A child of a fork server does not inherit its parent's globals either."""
-    if not is_isolated(scheduler):
+    if not is_on_host(scheduler):
         raise NotSimulated(NO_FORK)
     return popen_spawn_posix.Popen(child)
 
 
 @stand_in(util, "spawnv_passfds")
 def _spawn(scheduler: Scheduler, original: Function, *args: Any) -> Any:
-    if not is_isolated(scheduler):
+    if not is_on_host(scheduler):
         raise NotSimulated(NO_FORK)
     return original(*args)
 
 
-@isolated_stand_in(process.BaseProcess, "start")
+@host_stand_in(process.BaseProcess, "start")
 def _start(scheduler: Scheduler, original: Function, child: Any) -> None:
     __tracebackhide__ = True
     if child._parent_pid not in PIDS:
@@ -77,7 +77,7 @@ def _start(scheduler: Scheduler, original: Function, child: Any) -> None:
     original(child)
 
 
-@isolated_stand_in(spawn, "get_preparation_data")
+@host_stand_in(spawn, "get_preparation_data")
 def _prepare(scheduler: Scheduler, original: Function, name: str) -> Any:
     is_importing_main = getattr(process.current_process(), "_inheriting", False)
     if is_importing_main and REPLACEMENTS.running is not None and "fork" in REPLACEMENTS.running.warnings:
@@ -95,7 +95,7 @@ def _prepare(scheduler: Scheduler, original: Function, name: str) -> Any:
     return data
 
 
-@isolated_stand_in(process.BaseProcess, "_bootstrap")
+@host_stand_in(process.BaseProcess, "_bootstrap")
 def _bootstrap(scheduler: Scheduler, original: Function, started: Any, *args: Any, **options: Any) -> Any:
     child: Child = scheduler.locals[Child]
     child.title = started.name
@@ -113,7 +113,7 @@ def _bootstrap(scheduler: Scheduler, original: Function, started: Any, *args: An
     return original(started, *args, **options)
 
 
-@isolated_stand_in(util, "_close_stdin")
+@host_stand_in(util, "_close_stdin")
 def _close_input(scheduler: Scheduler, _: Function) -> None:
     """Unlike the original, leave no real descriptor open after the process."""
     kernels = scheduler.loop.kernels
@@ -121,7 +121,7 @@ def _close_input(scheduler: Scheduler, _: Function) -> None:
     sys.stdin = open(number, encoding="utf-8", closefd=False)  # noqa: SIM115
 
 
-@isolated_stand_in(heap.Arena, "__init__")
+@host_stand_in(heap.Arena, "__init__")
 def _map_memory(scheduler: Scheduler, original: Function, arena: object, size: int, fd: int = -1) -> None:
     original(arena, size, real_number(scheduler, fd))
 
@@ -129,7 +129,7 @@ def _map_memory(scheduler: Scheduler, original: Function, arena: object, size: i
 # -- pools -------------------------------------------------------------------------------------------------------------
 
 
-@isolated_stand_in(pool.Pool, "__init__")
+@host_stand_in(pool.Pool, "__init__")
 def _new_pool(
     scheduler: Scheduler, original: Function, created: Any, processes: int | None = None, *args: Any, **options: Any
 ) -> None:
@@ -140,7 +140,7 @@ def _new_pool(
     original(created, processes, *args, **options)
 
 
-@isolated_stand_in(ProcessPoolExecutor, "__init__")
+@host_stand_in(ProcessPoolExecutor, "__init__")
 def _new_executor(
     scheduler: Scheduler, original: Function, executor: Any, max_workers: int | None = None, *args: Any, **options: Any
 ) -> None:
@@ -148,12 +148,12 @@ def _new_executor(
     original(executor, WORKERS if max_workers is None else max_workers, *args, **options)
 
 
-@isolated_stand_in(vars(executors)["_ThreadWakeup"], "__init__")
+@host_stand_in(vars(executors)["_ThreadWakeup"], "__init__")
 def _new_wakeup(scheduler: Scheduler, original: Function, wakeup: object) -> None:
     disarm_at_end(scheduler.process, wakeup, _closed=True)
     original(wakeup)
 
 
-@isolated_stand_in(ProcessPoolExecutor, "submit")
+@host_stand_in(ProcessPoolExecutor, "submit")
 def _submit(scheduler: Scheduler, original: Function, /, *args: Any, **options: Any) -> Any:
     return number_future(scheduler, original(*args, **options))

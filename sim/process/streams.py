@@ -1,4 +1,4 @@
-"""Restores ``sys.stdout`` and ``sys.stderr`` when a world ends. Its programs share them unless it is isolated."""
+"""Restores ``sys.stdout`` and ``sys.stderr`` when a world ends. The apps of spawned nodes share them."""
 
 from __future__ import annotations
 

@@ -14,7 +14,7 @@ from gossamer.sim.machine.machine import Process
 from gossamer.sim.process.children import Family
 from gossamer.sim.process.multiprocessing_state import separate_state
 from gossamer.sim.process.scheduler import Scheduler
-from gossamer.sim.process.stand_ins import Function, is_isolated, stand_in
+from gossamer.sim.process.stand_ins import Function, is_on_host, stand_in
 
 _UNIX_LOOP: Any = asyncio.SelectorEventLoop
 
@@ -22,7 +22,7 @@ _UNIX_LOOP: Any = asyncio.SelectorEventLoop
 @stand_in(subprocess.Popen, "__init__")
 def _new_subprocess(scheduler: Scheduler, original: Function, /, *args: Any, **options: Any) -> None:
     __tracebackhide__ = True
-    if os.name != "posix" or not is_isolated(scheduler):
+    if os.name != "posix" or not is_on_host(scheduler):
         raise NotSimulated(NO_SUBPROCESS)
     separate_state(scheduler)
     original(*args, **options)
@@ -71,7 +71,7 @@ class SubprocessLoop(IsolatedLoop):
         return transport
 
 
-def _if_isolated(name: str) -> Function:
+def _on_hosts(name: str) -> Function:
     def call(loop: SubprocessLoop, /, *args: Any, **options: Any) -> Any:
         has_children = os.name == "posix" and loop.owner.leader.pid != 0
         return getattr(asyncio.BaseEventLoop if has_children else IsolatedLoop, name)(loop, *args, **options)
@@ -80,4 +80,4 @@ def _if_isolated(name: str) -> Function:
 
 
 for _name in ("connect_read_pipe", "connect_write_pipe", "subprocess_exec", "subprocess_shell"):
-    setattr(SubprocessLoop, _name, _if_isolated(_name))
+    setattr(SubprocessLoop, _name, _on_hosts(_name))

@@ -14,7 +14,7 @@ from weakref import WeakSet, ref
 
 from gossamer.mesh.core.function_threads import KilledOnCancel
 from gossamer.sim.process.scheduler import MainThread, OsThread, Scheduler
-from gossamer.sim.process.stand_ins import STAND_INS, Function, is_isolated, isolated_stand_in, stand_in
+from gossamer.sim.process.stand_ins import STAND_INS, Function, host_stand_in, is_on_host, stand_in
 from gossamer.sim.process.unwinding import WorldEnded
 
 T = TypeVar("T")
@@ -70,7 +70,7 @@ def _joining(original: Function) -> Function:
             caller.wait(lambda: joined.has_ended, timeout)
         elif scheduler is None:
             original(thread, timeout)
-        elif is_isolated(scheduler) and thread is threading.main_thread() and thread is not threading.current_thread():
+        elif is_on_host(scheduler) and thread is threading.main_thread() and thread is not threading.current_thread():
             _shutdown_of(scheduler).main_has_ended.wait(timeout)
         else:
             with scheduler.loop.outside():
@@ -93,7 +93,7 @@ def _active_count(_: Scheduler, __: Function) -> int:
     return len(threading.enumerate())
 
 
-@isolated_stand_in(ctypes.pythonapi, "PyThreadState_SetAsyncExc")
+@host_stand_in(ctypes.pythonapi, "PyThreadState_SetAsyncExc")
 def _set_async_error(scheduler: Scheduler, _: Function, ident: Any, error: Any) -> int:
     """Raise an error in another thread, as dramatiq's time limits do. The real function would hit the scheduler."""
     if isinstance(error, ctypes.py_object):
@@ -125,7 +125,7 @@ def _shutdown_of(scheduler: Scheduler) -> _Shutdown:
     return shutdown
 
 
-@isolated_stand_in(threading.Thread, "is_alive")
+@host_stand_in(threading.Thread, "is_alive")
 def _is_alive(scheduler: Scheduler, original: Function, thread: threading.Thread) -> Any:
     if thread is threading.main_thread():
         return not _shutdown_of(scheduler).main_has_ended.is_set()
@@ -135,7 +135,7 @@ def _is_alive(scheduler: Scheduler, original: Function, thread: threading.Thread
 def join_all(scheduler: Scheduler) -> None:
     """Do what Python does when the main thread returns: shut down the pools, and join all non-daemon threads."""
     shutdown = _shutdown_of(scheduler)
-    shutdown.refuses_work = is_isolated(scheduler)
+    shutdown.refuses_work = is_on_host(scheduler)
     for reference, own in [*_pools(scheduler).items()]:
         (reference() or own).shutdown()
     shutdown.main_has_ended.set()
@@ -220,7 +220,7 @@ def _new_pool(
 ) -> None:
     prefix = thread_name_prefix or f"ThreadPoolExecutor-{_count(scheduler, ThreadPoolExecutor)}"
     original(pool, POOL_SIZE if max_workers is None else max_workers, prefix, *args, **options)
-    if is_isolated(scheduler):
+    if is_on_host(scheduler):
         scheduler.locals.setdefault(_new_pool, WeakSet()).add(pool)
 
 

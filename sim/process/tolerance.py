@@ -46,7 +46,7 @@ class Tolerance:
     def close(self) -> None:
         if self._names:
             self._loop.tasks.keep_unretrieved()
-            # Without isolation the app's hook would stay, and the next world would take it for the test's.
+            # The hook of a spawned node's app would stay, and the next world would take it for the test's.
             threading.excepthook = self._scheduler.excepthook_of_test
 
     def _excuse(self, owner: Owner | None, text: str, error: BaseException, at: int | None) -> bool:

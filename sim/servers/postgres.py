@@ -122,7 +122,7 @@ class Postgres(Server):
         self._setup = ""
         self._installations = []
         try:
-            with make_world(SETUP_SEED, isolated=True) as world:
+            with make_world(SETUP_SEED) as world:
                 server = world.host(host, self)
                 world.start_hosts()
                 began = world.now

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import NamedTuple
 
 from gossamer.sim.machine.machine import Machine
 
@@ -12,29 +11,22 @@ WARNINGS_MAX = 20
 NEVER_REACHED = "never reached: "
 
 
-class Problem(NamedTuple):
-    """Why an address was not reached."""
-
-    text: str
-    may_be_intended: bool = True  # the server is absent or cut off, as in a test of a fallback
-
-
 class DialLog:
     """The outcome of all TCP connects of one world, by address."""
 
     def __init__(self) -> None:
-        self._problems: dict[str, Problem | None] = {}  # the latest one; None once the address has been reached
+        self._problems: dict[str, str | None] = {}  # the latest one; None once the address has been reached
 
     def on_dial(self, address: str, target: Machine | None, port: int, *, is_local: bool) -> None:
         listener = None if target is None else target.listeners.get(port)
         if target is None:
-            problem = Problem("the world has no such host. Add it with world.host(name, main)")
+            problem = "the world has no such host. Add it with world.host(name, main)"
         elif listener is None:
-            problem = Problem(f"no program on {target.name} listened on that port. Check the host's name and the port")
+            problem = f"no program on {target.name} listened on that port. Check the host's name and the port"
         elif listener.loopback_only and not is_local:
-            problem = Problem("the server listens only on 127.0.0.1. Bind it to 0.0.0.0", may_be_intended=False)
+            problem = "the server listens only on 127.0.0.1. Bind it to 0.0.0.0"
         else:
-            problem = Problem("no connection was completed. Let the run continue after its faults")
+            problem = "no connection was completed. Let the run continue after its faults"
         if self._problems.get(address, "") is not None and len(self._problems) < ADDRESSES_MAX:
             self._problems[address] = problem
 
@@ -42,9 +34,9 @@ class DialLog:
         if address in self._problems:
             self._problems[address] = None
 
-    def warnings(self) -> Iterator[Problem]:
+    def warnings(self) -> Iterator[str]:
         unreached = [(address, problem) for address, problem in self._problems.items() if problem is not None]
         for address, problem in unreached[:WARNINGS_MAX]:
-            yield problem._replace(text=f"{NEVER_REACHED}{address}, because {problem.text}")
+            yield f"{NEVER_REACHED}{address}, because {problem}"
         if len(unreached) > WARNINGS_MAX:
-            yield Problem(f"{NEVER_REACHED}further addresses, {len(unreached)} in all")
+            yield f"{NEVER_REACHED}further addresses, {len(unreached)} in all"
