@@ -60,7 +60,7 @@ def manage(world, command):
 def migrate(world):
     manage(world, "migrate")
 
-@scenario(isolated=True)
+@scenario
 def test_store(world):
     postgres = Postgres(setup=migrate if {once} else "")
     world.host("db", postgres)

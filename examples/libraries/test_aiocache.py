@@ -27,7 +27,7 @@ async def count(written: list) -> None:
                 written.append(value)
 
 
-@scenario(isolated=True)
+@scenario
 def test_aiocache(world: World) -> None:
     """Two clients increment a counter, and never write the same value."""
     written = []

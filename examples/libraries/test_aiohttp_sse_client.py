@@ -32,7 +32,7 @@ async def listen(received: list) -> None:
             received.append(event.data)
 
 
-@scenario(isolated=True)
+@scenario
 def test_aiohttp_sse_client(world: World) -> None:
     """The client reconnects by itself."""
     received = []

@@ -28,7 +28,7 @@ async def publish(received: list, confirmed: list) -> None:
         await asyncio.sleep(2)
 
 
-@scenario(isolated=True)
+@scenario
 def test_aiomqtt(world: World) -> None:
     """The broker has each confirmed message, and the client publishes again after the faults."""
     received = []

@@ -25,7 +25,7 @@ async def fetch_pages() -> None:
                 finish_batch([])
 
 
-@scenario(isolated=True)
+@scenario
 def test_aiomultiprocess(world: World) -> None:
     """A batch may be lost with its worker, but later batches succeed."""
     check_batches(world, "test_aiomultiprocess:fetch_pages", "aiomultiprocess")

@@ -24,7 +24,7 @@ def schedule(runs: list) -> None:
         time.sleep(10)
 
 
-@scenario(isolated=True)
+@scenario
 def test_apscheduler(world: World) -> None:
     """After the faults, the job runs again."""
     runs = []

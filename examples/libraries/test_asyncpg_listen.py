@@ -18,7 +18,7 @@ async def listen(received: list) -> None:
     await listener.run({"news": handle})
 
 
-@scenario(isolated=True)
+@scenario
 def test_asyncpg_listen(world: World) -> None:
     """After the faults, the handler receives a notification."""
     received = []

@@ -32,7 +32,7 @@ async def publish(broadcast: Broadcast) -> None:
         await asyncio.sleep(4)
 
 
-@scenario(isolated=True)
+@scenario
 def test_broadcaster(world: World) -> None:
     """After the faults, the subscriber receives messages again."""
     received = []

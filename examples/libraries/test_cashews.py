@@ -31,7 +31,7 @@ async def write(price: int) -> None:
     await cache.close()
 
 
-@scenario(isolated=True)
+@scenario
 def test_cashews(world: World) -> None:
     """The reader sees each new price, before the faults and after them."""
     prices = []

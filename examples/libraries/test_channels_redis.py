@@ -39,7 +39,7 @@ async def publish(layer: RedisPubSubChannelLayer, sent: list) -> None:
         await asyncio.sleep(1)
 
 
-@scenario(isolated=True)
+@scenario
 def test_channels_redis(world: World) -> None:
     """A consumer misses no message without a notification, and receives again after the faults."""
     received = []

@@ -14,7 +14,7 @@ from gossamer.sim import Postgres, World, scenario
 STATUSES = "SELECT DISTINCT status FROM dbos.workflow_status"
 
 
-@scenario(isolated=True)
+@scenario
 def test_dbos(world: World) -> None:
     """Each workflow that has started succeeds, and repeats no completed step."""
     server = Postgres(settings={"tcp_keepalives_idle": 10})

@@ -28,7 +28,7 @@ def rotate(rounds: list) -> None:
         time.sleep(0.5)
 
 
-@scenario(isolated=True)
+@scenario
 def test_diskcache(world: World) -> None:
     """A transaction that moves an item from the front to the back never loses it."""
     rounds = []

@@ -46,7 +46,7 @@ async def work() -> None:
         await worker.finished()
 
 
-@scenario(isolated=True)
+@scenario
 def test_distributed(world: World) -> None:
     """The computation in progress ends, with the right result."""
     totals = []

@@ -32,7 +32,7 @@ def read(versions: list, received: list) -> None:
         time.sleep(1.5)
 
 
-@scenario(isolated=True)
+@scenario
 def test_dogpile(world: World) -> None:
     """After the faults, both clients see a new version of a page."""
     versions = ["old"]

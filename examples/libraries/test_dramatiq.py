@@ -24,7 +24,7 @@ def work(jobs: Jobs) -> None:
     threading.Event().wait()
 
 
-@scenario(isolated=True)
+@scenario
 def test_dramatiq(world: World) -> None:
     """Each accepted job runs."""
     jobs = Jobs()

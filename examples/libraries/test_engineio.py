@@ -41,7 +41,7 @@ async def visit(connected: list) -> None:
         await asyncio.sleep(2)
 
 
-@scenario(isolated=True)
+@scenario
 def test_engineio(world: World) -> None:
     """Each call of connect() ends in time, and the client connects again after the faults."""
     connected = []

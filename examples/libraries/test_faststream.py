@@ -27,7 +27,7 @@ async def chat(received: list) -> None:
         await asyncio.sleep(4)
 
 
-@scenario(isolated=True)
+@scenario
 def test_faststream(world: World) -> None:
     """After the faults, the handler is called again."""
     received = []

@@ -22,7 +22,7 @@ async def publish() -> None:
         await asyncio.sleep(1)
 
 
-@scenario(isolated=True)
+@scenario
 def test_gmqtt(world: World) -> None:
     """After the faults, the broker receives messages again."""
     received = []

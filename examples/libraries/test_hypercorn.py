@@ -9,7 +9,7 @@ from pid_app import check_workers
 from gossamer.sim import World, scenario
 
 
-@scenario(isolated=True)
+@scenario
 def test_hypercorn(world: World) -> None:
     """Two workers respond again after the faults."""
     arguments = ["pid_app:app", "--bind=0.0.0.0:8000", "--workers=2", "--max-requests=10", "--log-level=warning"]

@@ -35,7 +35,7 @@ def work(jobs: Jobs) -> None:
         queue.channel.qos.restore_visible(interval=1)  # Celery's event loop does this on a timer
 
 
-@scenario(isolated=True)
+@scenario
 def test_kombu(world: World) -> None:
     """Each accepted message is processed."""
     jobs = Jobs()

@@ -20,7 +20,7 @@ def request(answers: list) -> None:
         time.sleep(1)
 
 
-@scenario(isolated=True)
+@scenario
 def test_limits(world: World) -> None:
     """Two clients together stay within the limit."""
     answers = []

@@ -29,7 +29,7 @@ async def publish(channels: ChannelsPlugin) -> None:
         await asyncio.sleep(5)
 
 
-@scenario(isolated=True)
+@scenario
 def test_litestar(world: World) -> None:
     """After the faults, the subscriber receives messages again."""
     received = []

@@ -21,7 +21,7 @@ def render_pages() -> None:
             finish_batch([executor.submit(render, page) for page in PAGES])
 
 
-@scenario(isolated=True)
+@scenario
 def test_loky(world: World) -> None:
     """A batch returns or raises, and later batches succeed."""
     check_batches(world, "test_loky:render_pages", "loky")

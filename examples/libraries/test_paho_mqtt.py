@@ -25,7 +25,7 @@ def publish(sent: set) -> None:
         time.sleep(1)
 
 
-@scenario(isolated=True)
+@scenario
 def test_paho_mqtt(world: World) -> None:
     """The broker receives every message of the running client."""
     sent = set()

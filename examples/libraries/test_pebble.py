@@ -23,7 +23,7 @@ def render_pages() -> None:
                 raise AssertionError(f"the whole pool is broken: {error}") from error
 
 
-@scenario(isolated=True)
+@scenario
 def test_pebble(world: World) -> None:
     """Each task returns or raises, and later tasks succeed."""
     check_batches(world, "test_pebble:render_pages", "pebble")

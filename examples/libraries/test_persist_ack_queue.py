@@ -28,7 +28,7 @@ def work(accepted: set, done: set) -> None:
         time.sleep(0.2)
 
 
-@scenario(isolated=True)
+@scenario
 def test_persist_ack_queue(world: World) -> None:
     """Each accepted job runs."""
     accepted, done = set(), set()

@@ -26,7 +26,7 @@ def work(accepted: set, done: set) -> None:
         time.sleep(0.3)
 
 
-@scenario(isolated=True)
+@scenario
 def test_persist_queue(world: World) -> None:
     """Each accepted job runs."""
     accepted, done = set(), set()

@@ -38,7 +38,7 @@ async def produce(jobs: Jobs) -> None:
     await jobs.submit_async(lambda number: queries.enqueue("job", b"%d" % number))
 
 
-@scenario(isolated=True)
+@scenario
 def test_pgqueuer(world: World) -> None:
     """Each accepted job runs."""
     jobs = Jobs()

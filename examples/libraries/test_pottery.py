@@ -34,7 +34,7 @@ def consume(received: list) -> None:
             raise AssertionError("get() without a timeout raised QueueEmptyError") from error
 
 
-@scenario(isolated=True)
+@scenario
 def test_pottery(world: World) -> None:
     """The consumer waits for items, and receives them again after the faults."""
     received = []

@@ -20,7 +20,7 @@ def render_pages() -> None:
                 finish_batch([executor.submit(render, page) for page in PAGES])
 
 
-@scenario(isolated=True)
+@scenario
 def test_process_pool_executor(world: World) -> None:
     """A batch returns or raises, and a broken executor shuts down."""
     check_batches(world, "test_process_pool_executor:render_pages")

@@ -27,7 +27,7 @@ async def query(answers: list) -> None:
             await asyncio.sleep(2)
 
 
-@scenario(isolated=True)
+@scenario
 def test_psycopg_pool(world: World) -> None:
     """After the faults, both connections of the pool work again."""
     answers = []

@@ -33,7 +33,7 @@ def serve(numbers: itertools.count, acknowledged: set, replicas: dict) -> None:
         time.sleep(0.3)
 
 
-@scenario(isolated=True)
+@scenario
 def test_pysyncobj(world: World) -> None:
     """Each acknowledged item reaches all replicas, in the same order."""
     numbers = itertools.count()

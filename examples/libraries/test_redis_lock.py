@@ -19,7 +19,7 @@ def hold() -> None:
         time.sleep(3600)
 
 
-@scenario(isolated=True)
+@scenario
 def test_redis_lock(world: World) -> None:
     """The lock outlasts network faults that end 12 s before it would expire."""
     server = Redis()

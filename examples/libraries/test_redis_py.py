@@ -26,7 +26,7 @@ def take_locks() -> None:
         time.sleep(0.5)
 
 
-@scenario(isolated=True)
+@scenario
 def test_lock(world: World) -> None:
     """The only client acquires each new lock, or gets an error."""
     world.host("db", quiet_redis())
@@ -52,7 +52,7 @@ def publish() -> None:
         time.sleep(2)
 
 
-@scenario(isolated=True)
+@scenario
 def test_pubsub(world: World) -> None:
     """After the faults, the subscriber receives messages again."""
     received = []

@@ -23,7 +23,7 @@ async def produce(jobs: Jobs) -> None:
     await jobs.submit_async(lambda number: queue.enqueue("run", number=number, retries=100))
 
 
-@scenario(isolated=True)
+@scenario
 def test_saq(world: World) -> None:
     """Each accepted job runs."""
     jobs = Jobs()

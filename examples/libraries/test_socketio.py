@@ -30,7 +30,7 @@ async def chat(received: list) -> None:
         await asyncio.sleep(5)
 
 
-@scenario(isolated=True)
+@scenario
 def test_socketio(world: World) -> None:
     """After the faults, events reach the client again."""
     received = []

@@ -31,7 +31,7 @@ async def produce(jobs: Jobs) -> None:
     await jobs.submit_async(broker.find_task("job").kiq)
 
 
-@scenario(isolated=True)
+@scenario
 def test_taskiq_redis(world: World) -> None:
     """Each accepted job runs."""
     jobs = Jobs()

@@ -22,7 +22,7 @@ def join(name: bytes, members: list) -> None:
     time.sleep(3600)
 
 
-@scenario(isolated=True)
+@scenario
 def test_tooz(world: World) -> None:
     """A member stays in its group through network faults that are shorter than its timeout."""
     members = []

@@ -8,7 +8,7 @@ from pid_app import check_workers
 from gossamer.sim import World, scenario
 
 
-@scenario(isolated=True)
+@scenario
 def test_uvicorn(world: World) -> None:
     """Two workers respond again after the faults."""
     arguments = ["pid_app:app", "--host=0.0.0.0", "--workers=2", "--lifespan=off", "--log-level=warning"]

@@ -21,7 +21,7 @@ def listen(received: list) -> None:
         time.sleep(1)
 
 
-@scenario(isolated=True)
+@scenario
 def test_websocket_client(world: World) -> None:
     """After the faults, the client receives messages again."""
     received = []

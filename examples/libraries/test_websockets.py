@@ -35,7 +35,7 @@ async def listen(received: list) -> None:
                 received.append(number)
 
 
-@scenario(isolated=True)
+@scenario
 def test_websockets(world: World) -> None:
     """Each connection delivers in order, and the client reconnects by itself."""
     received = []

@@ -36,7 +36,7 @@ def count(committed: list, recent: list) -> None:
         time.sleep(0.5)
 
 
-@scenario(isolated=True)
+@scenario
 def test_zeo(world: World) -> None:
     """Two clients increment a counter. No value is committed twice, and both commit again."""
     import_module("ZEO.asyncio.client").local_random.seed(0)  # it was created before the world

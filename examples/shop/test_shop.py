@@ -37,7 +37,7 @@ async def customer(confirmed: list[str]) -> None:
                 confirmed.append(order)
 
 
-@scenario(isolated=True, seeds=range(100))
+@scenario(seeds=range(100))
 def test_shop(world: World) -> None:
     """Every confirmed order is shipped."""
     postgres = Postgres(setup=(HERE / "schema.sql").read_text())

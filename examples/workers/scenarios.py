@@ -35,19 +35,19 @@ def change_prices(world: World, workers: int, cache: str = "on") -> None:
     world.run_until(lambda: client.exit_code == 0, within=10)
 
 
-@scenario(isolated=True)
+@scenario
 def one_worker(world: World) -> None:
     """A new price is shown at once."""
     change_prices(world, workers=1)
 
 
-@scenario(isolated=True)
+@scenario
 def two_workers(world: World) -> None:
     """A new price is shown at once, whichever worker answers."""
     change_prices(world, workers=2)
 
 
-@scenario(isolated=True)
+@scenario
 def without_cache(world: World) -> None:
     """The same, with the bug fixed."""
     change_prices(world, workers=2, cache="off")

@@ -54,7 +54,7 @@ def test_the_debugger_stays_in_the_app(call, in_thread, in_main, tmp_path, monke
     assert "(Pdb) 42" in expected
     kinds = set()
     for seed in range(24):
-        with World(seed, isolated=True) as world:
+        with World(seed) as world:
             world.host("app", "app.py")
             assert stops(lambda: world.run_for(1), monkeypatch) == expected, seed
         kinds.update(fault.kind for fault in world.faults)

@@ -41,7 +41,7 @@ FIXED = MOVED.replace("""'a'")\n    with db:\n""", """'a'")\n""")
 GONE = FIXED.replace("    with db:\n", "    with db as transaction:\n")
 TEST = """import sqlite3
 from gossamer.sim import Nemesis, draw_plan, scenario
-@scenario(isolated=True)
+@scenario
 def bank(world):
     bank = world.host("bank", "bank.py")
     world.host("other")
@@ -132,7 +132,7 @@ def test_a_missed_fault_is_named_but_fails_nothing(plan):
 
 def test_a_fault_that_a_test_has_copied_from_a_file_is_named_too(plan, caplog):
     Path("bank.py").write_text(GONE)
-    with World(plan.seed, isolated=True) as world:
+    with World(plan.seed) as world:
         world.host("bank", "bank.py")
         Nemesis(world, plan.faults).run(4)
     assert f"{plan.faults[0].name} did not strike" in caplog.text

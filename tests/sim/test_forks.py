@@ -38,12 +38,12 @@ def shared():
 def test_before():
     pass
 
-@scenario(isolated=True)
+@scenario
 def test_crash(world):
     world.host("app", "app.py", reload=["framework"]).crash()
     note(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss // 1024)
 
-@scenario(isolated=True)
+@scenario
 def test_broken(world):
     if world.seed.value == 2:
         os.kill(os.getpid(), signal.SIGKILL)
@@ -60,7 +60,7 @@ def ticking():
     while True:
         time.sleep(1)
 
-@scenario(isolated=True)
+@scenario
 def endless(world):
     world.host("app", ticking)
     world.run_for(1)
@@ -127,7 +127,7 @@ from gossamer.sim import scenario
 
 signal.signal(signal.SIGTERM, signal.SIG_IGN)
 
-@scenario(isolated=True)
+@scenario
 def fails(world):
     raise AssertionError
 """)

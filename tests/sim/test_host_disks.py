@@ -149,7 +149,7 @@ def test_calls_end_as_on_the_real_file_system_and_leave_the_project_alone(progra
     with tempfile.TemporaryDirectory() as folder:
         with chdir(make_project(Path(folder, "real").resolve())):
             expected = outcomes_of(program)
-        with chdir(make_project(Path(folder, "simulated").resolve())), World(seed, disks=True) as world:
+        with chdir(make_project(Path(folder, "simulated").resolve())), World(seed) as world:
             before = tree()
             host, other = world.host("a"), world.host("b")
             assert on(world, host, outcomes_of, program) == expected
@@ -165,7 +165,7 @@ def test_calls_end_as_on_the_real_file_system_and_leave_the_project_alone(progra
 def after_power_cuts(action, look, seeds=40):
     found = set()
     for seed in range(seeds):
-        with World(seed, disks=True) as world:
+        with World(seed) as world:
             host = world.host("a")
             on(world, host, action)
             host.crash().remove()
@@ -266,7 +266,7 @@ def test_times_and_random_names_follow_the_world(project):
             return *row, os.path.basename(file.name)
 
     def run():
-        with World(1, disks=True) as world:
+        with World(1) as world:
             return on(world, world.host("a"), look)
 
     assert run() == run()
@@ -274,7 +274,7 @@ def test_times_and_random_names_follow_the_world(project):
 
 
 def test_the_test_finds_a_hosts_files_until_the_world_ends(project):
-    with World(disks=True) as world:
+    with World() as world:
         host = world.host("a")
         host.path("b").write_bytes(b"from the test")
         assert on(world, host, content, "b") == b"from the test"
@@ -291,7 +291,7 @@ def test_imports_leave_no_cache_in_the_project(project):
     Path("hosted_part.py").write_text("")
     Path("app.py").write_text("import hosted_part")
     before = tree()
-    with World(disks=True) as world:
+    with World() as world:
         world.host("a", "app.py")
     assert tree() == before and "hosted_part" not in sys.modules
 
@@ -301,7 +301,7 @@ def test_slow_and_failing_disks_reach_files_only_when_asked_for(project):
         with closing(sqlite3.connect("app.db")) as db, db:
             db.execute("CREATE TABLE IF NOT EXISTS sale (item)")
 
-    with World(disks=True) as world:
+    with World() as world:
         host = world.host("a")
         with host.failing_disk():
             with pytest.raises(OSError) as raised:
@@ -315,7 +315,7 @@ def test_slow_and_failing_disks_reach_files_only_when_asked_for(project):
                 on(world, host, action)
                 assert world.now - began > 1
     for seed in range(40):
-        with World(seed, disks=True) as world:
+        with World(seed) as world:
             world.host("a")
             assert not {fault.kind for fault in draw_plan(world, 100)} & {"failing_disk", "rot", "wipe", "death"}
 
@@ -450,7 +450,7 @@ def test_files_and_folders_have_the_times_of_their_machine(change, tmp_path, mon
 
     monkeypatch.chdir(tmp_path)
     (tmp_path / "of the project").touch()
-    with World(disks=True) as world:
+    with World() as world:
         times = world.run_in(world.host("a"), asyncio.to_thread(main))
     assert times.pop("folder") == {100}
     assert times == {name: {0 if name == "old" or change == "rename" else 100} for name in times}
@@ -462,7 +462,7 @@ def test_a_node_saves_a_blob_on_the_disk_of_its_host(tmp_path, monkeypatch):
             await node.blobs.save(await node.blobs.put(b"report"), "report.txt")
 
     monkeypatch.chdir(tmp_path)
-    with World(disks=True) as world:
+    with World() as world:
         host = world.host("a")
         world.run_in(host, main())
         assert host.path("report.txt").read_bytes() == b"report"
@@ -470,7 +470,7 @@ def test_a_node_saves_a_blob_on_the_disk_of_its_host(tmp_path, monkeypatch):
 
 
 def test_a_lying_disk_ignores_a_sync_of_all_files(project):
-    with World(0, disks=True) as world:
+    with World(0) as world:
         host = world.host("a")
         with host.lying_disk():
             on(world, host, write, "ab", "a")

@@ -55,7 +55,7 @@ def test_an_add_on_has_the_django_of_its_process(installed, held, package_import
         importlib.import_module("addon")
     hashes = set()
     for _ in range(2):
-        with World(1, isolated=True) as world:
+        with World(1) as world:
             first, _ = (world.host(name, "web.py") for name in "ab")
             world.run_for(1)
             first.kill()
@@ -69,7 +69,7 @@ SWARM = """
 import sys
 from gossamer.sim import scenario, swarm
 
-@scenario(isolated=True)
+@scenario
 def test_app(world):
     for name in "ab":
         world.host(name, "web.py")

@@ -52,7 +52,7 @@ def library(tmp_path, monkeypatch):
 
 def notes_after(source, act=lambda host: None, **options):
     Path("app.py").write_text(IMPORTS + source)
-    with pytest.raises((NotReached, NodeFailed)) as caught, World(isolated=True) as world:
+    with pytest.raises((NotReached, NodeFailed)) as caught, World() as world:
         host = world.host("app", "app.py", **options)
         world.run_for(1)
         act(host)
@@ -163,7 +163,7 @@ IN_A_GROUP = "async def main():\n    async with asyncio.TaskGroup():\n        as
 def test_a_failed_assertion_suggests_reloading_only_the_package_that_has_it(library, source, is_advised):
     library.write_text("def claim(): assert False, 'already claimed'\ndef call(function): function()")
     Path("app.py").write_text(f"{IMPORTS}import courier, unittest\n{source}")
-    with pytest.raises((AssertionError, NodeFailed)) as failure, World(isolated=True) as world:
+    with pytest.raises((AssertionError, NodeFailed)) as failure, World() as world:
         world.host("app", "app.py")
         world.run_for(1)
         raise AssertionError("a wrong result")

@@ -37,7 +37,7 @@ def test_the_supervisor_backs_off_and_reports_each_kind_of_exit(end):
         time.sleep(20 if len(starts) == 10 else 0)
         end()
 
-    with World(isolated=True) as world:
+    with World() as world:
         world.host("worker", main, restart=True)
         world.run_until(lambda: len(starts) == 11, within=100)
     gaps = [round(later - earlier, 1) for earlier, later in itertools.pairwise(starts)]
@@ -48,7 +48,7 @@ def test_the_supervisor_backs_off_and_reports_each_kind_of_exit(end):
 
 
 def test_a_restart_may_come_after_that_of_the_supervisor():
-    with World(isolated=True) as world:
+    with World() as world:
         host = world.host("worker", idle, restart=True)
         with pytest.raises(ValueError, match="already running"):
             host.restart()
@@ -67,12 +67,12 @@ def wrapped_assertion():
 
 @pytest.mark.parametrize("main", [wrapped_assertion, lambda: os.system("true"), lambda: pytest.fail("lost")])
 def test_the_supervisor_hides_no_verdict(main):
-    with pytest.raises(NodeFailed, match="worker/1"), World(isolated=True) as world:
+    with pytest.raises(NodeFailed, match="worker/1"), World() as world:
         world.host("worker", main, restart=True)
 
 
 def test_a_crash_loop_fails_the_run_unless_a_fault_explains_it():
-    with pytest.raises(NodeFailed, match=r"30 times in a row.*ZeroDivisionError"), World(isolated=True) as world:
+    with pytest.raises(NodeFailed, match=r"30 times in a row.*ZeroDivisionError"), World() as world:
         world.host("worker", lambda: 1 / 0, restart=True)
         with world.host("db").crash():
             world.run_for(600)
@@ -99,7 +99,7 @@ async def listens(port):
     steps=st.lists(st.tuples(st.sampled_from(["kill", "stop", "crash", "restart", "kill+crash"]), st.integers(0, 2))),
 )
 def test_the_open_ports_follow_a_model_of_the_programs(supervised, steps):
-    with World(isolated=True) as world:
+    with World() as world:
         web = world.host("web", partial(serve, 80), restart=supervised[0])
         programs = [web, *(web.spawn(partial(serve, 80 + index), restart=supervised[index]) for index in (1, 2))]
         running = {0, 1, 2}
@@ -135,7 +135,7 @@ def test_a_kill_releases_the_transaction_of_that_process_only():
             time.sleep(seconds)
         assert db.execute("SELECT name FROM job").fetchall() == [(name,)]
 
-    with World(isolated=True) as world:
+    with World() as world:
         web = world.host("web", partial(write, "web", 1000))
         world.run_for(1)
         worker = web.spawn(partial(write, "worker", 0))
@@ -153,7 +153,7 @@ def test_a_node_keeps_its_data_directory_when_another_process_ends():
                 node.counter("ticks").increment()
                 time.sleep(1)
 
-    with World(isolated=True) as world:
+    with World() as world:
         web = world.host("web", partial(count, "one"))
         worker = web.spawn(partial(count, "two"))
         worker.kill()
@@ -170,7 +170,7 @@ def test_a_deploy_kills_the_program_that_outlasts_its_grace_period():
         idle()
 
     ended = []
-    with World(isolated=True) as world:
+    with World() as world:
         web = world.host("web", idle, restart=True)
         worker = web.spawn(stubborn)
         world.run_for(1)

@@ -30,12 +30,12 @@ def shop():
         db.execute("INSERT INTO receipt VALUES (?)", ["{MARKUP}"])
         db.commit()
 
-@scenario(disks=True)
+@scenario
 def receipts(world):
     host = world.host("shop", shop)
     Nemesis(world, draw_plan(world, 5, ["crash", "pause"])).run(5)
 
-@scenario(disks=True)
+@scenario
 def empty_receipt(world):
     FOUND.clear()
     world.host("shop", shop)
@@ -45,7 +45,7 @@ def empty_receipt(world):
     wanted = "{MARKUP}"
     assert min(FOUND, default=wanted) == wanted
 
-@scenario(disks=True)
+@scenario
 def cut(world):
     host = world.host("shop", shop)
     world.run_for(1.5)

@@ -237,7 +237,7 @@ def test_a_swarm_on_the_command_line_stops_or_collects_and_speaks_json() -> None
 
 
 def test_options_that_reach_no_node_are_reported_without_failing_the_run():
-    @scenario(isolated=True, reload=["click"])
+    @scenario(reload=["click"])
     def misplaced(world):
         world.run_for(1)
 

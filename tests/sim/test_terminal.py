@@ -58,7 +58,7 @@ def test_ctrl_c_ends_the_run_although_a_program_catches_it(isolated, reaction, r
 
 def test_silenced_hosts_reach_no_standard_stream(capfd):
     Path("app.py").write_text(NOISY)
-    with silent_hosts(), World(isolated=True) as world:
+    with silent_hosts(), World() as world:
         world.host("app", "app.py")
         world.run_for(1)
         print("of the test", file=sys.__stdout__, flush=True)
@@ -77,7 +77,7 @@ def test_a_search_prints_only_its_json():
 def test_a_process_has_the_same_name_in_a_swarm_and_in_its_replay(monkeypatch):
     monkeypatch.setattr(multiprocessing.current_process(), "name", "SpawnPoolWorker-1")
     names = []
-    with World(isolated=True) as world:
+    with World() as world:
         world.host("app", lambda: names.append(multiprocessing.current_process().name))
     assert names == ["MainProcess"]
 
@@ -96,7 +96,7 @@ def test_adapted_drivers_are_not_suggested_for_reloading(monkeypatch):
     for driver in ("psycopg", "psycopg2"):
         monkeypatch.setitem(sys.modules, driver, json)
     Path("app.py").write_text("import psycopg, psycopg2, msgspec\nraise KeyError")
-    with pytest.raises(NodeFailed, match=r"reload=\['msgspec'\]"), World(isolated=True) as world:
+    with pytest.raises(NodeFailed, match=r"reload=\['msgspec'\]"), World() as world:
         world.host("app", "app.py")
 
 

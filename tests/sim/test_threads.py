@@ -240,7 +240,7 @@ def test_a_loop_on_a_writable_socket_does_not_starve_other_threads(selector, see
             while not finished:
                 assert poller.select(1)
 
-    with World(seed, isolated=True) as world:
+    with World(seed) as world:
         host = world.host("a", main)
         world.run_until(lambda: not host.alive, within=1)
     assert finished == [True]

@@ -66,7 +66,7 @@ def test_each_tolerated_error_is_logged_once_with_its_time(place, is_killed, is_
 )
 def test_other_errors_still_fail_the_run(place, make):
     error = make()
-    with pytest.raises(NodeFailed) as failure, World(1, isolated=True) as world:
+    with pytest.raises(NodeFailed) as failure, World(1) as world:
         world.tolerate(ConnectionError, AssertionError)
         world.host("app", partial(app, place, ConnectionError("tolerated"), error))
         world.run_for(5)
@@ -83,7 +83,7 @@ def test_many_tolerated_errors_do_not_displace_another():
 
 @pytest.mark.parametrize("main", [fail, fail_in_task])
 def test_an_error_of_the_main_thread_is_not_tolerated(main):
-    with pytest.raises(NodeFailed, match="KeyError"), World(1, isolated=True) as world:
+    with pytest.raises(NodeFailed, match="KeyError"), World(1) as world:
         world.tolerate(KeyError)
         world.host("app", partial(main, KeyError()))
         world.run_for(5)
@@ -95,7 +95,7 @@ def test_an_error_that_the_app_awaits_later_is_not_logged():
         await asyncio.sleep(5)
         await asyncio.gather(task, return_exceptions=True)
 
-    with World(1, isolated=True) as world:
+    with World(1) as world:
         world.tolerate(KeyError)
         world.host("app", careful)
         world.run_for(10)
@@ -129,7 +129,7 @@ def test_a_class_of_a_reloaded_module_matches(tmp_path, monkeypatch):
         "def main(): threading.Thread(target=poll).start()\n"
     )
     monkeypatch.syspath_prepend(tmp_path)
-    with World(1, isolated=True) as world:
+    with World(1) as world:
         world.tolerate(importlib.import_module("flaky_poller").Lost)
         world.host("app", "flaky_poller:main")
         world.run_for(1)

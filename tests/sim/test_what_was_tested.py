@@ -47,7 +47,7 @@ def with_socket(host, port):
     ],
 )
 def test_an_address_that_was_never_reached_is_named_with_the_reason(client, bound, host, port, reason):
-    with World(isolated=True) as world:
+    with World() as world:
         bank = world.host("bank", partial(server, bound))
         world.host("customer", partial(client, host, port))
         world.run_for(3)

@@ -110,34 +110,34 @@ def check(world: World, flaw: Flaw | None) -> None:
         assert set(states.values()) <= {"committed", "prepared"}, f"transaction {transaction} is {states}"
 
 
-@scenario(disks=True)
+@scenario
 def prepare_not_synced(world: World) -> None:
     """Needs a power failure between the vote and the decision."""
     check(world, Flaw.PREPARE_NOT_SYNCED)
 
 
-@scenario(disks=True)
+@scenario
 def prepare_not_synced_fixed(world: World) -> None:
     check(world, None)
 
 
-@scenario(disks=True)
+@scenario
 def decision_sent_before_logged(world: World) -> None:
     """Needs a crash before the record is durable, and a participant that misses the commit."""
     check(world, Flaw.DECISION_SENT_BEFORE_LOGGED)
 
 
-@scenario(disks=True)
+@scenario
 def decision_sent_before_logged_fixed(world: World) -> None:
     check(world, None)
 
 
-@scenario(disks=True)
+@scenario
 def participant_times_out(world: World) -> None:
     """Needs a long outage that begins between the vote and the decision."""
     check(world, Flaw.PARTICIPANT_TIMES_OUT)
 
 
-@scenario(disks=True)
+@scenario
 def participant_times_out_fixed(world: World) -> None:
     check(world, None)

@@ -120,34 +120,34 @@ def check(world: World, flaw: Flaw | None, voters: int = 3) -> None:
         assert len(winners) == 1, f"term {term} has the leaders {sorted(winners)}"
 
 
-@scenario(disks=True)
+@scenario
 def vote_not_persisted(world: World) -> None:
     """Needs two candidates in a term, and a restart between their requests."""
     check(world, Flaw.VOTE_NOT_PERSISTED)
 
 
-@scenario(disks=True)
+@scenario
 def vote_not_persisted_fixed(world: World) -> None:
     check(world, None)
 
 
-@scenario(disks=True)
+@scenario
 def stale_vote_counted(world: World) -> None:
     """Needs a vote that is delayed for a term, and a rival that the candidate does not hear."""
     check(world, Flaw.STALE_VOTE_COUNTED)
 
 
-@scenario(disks=True)
+@scenario
 def stale_vote_counted_fixed(world: World) -> None:
     check(world, None)
 
 
-@scenario(disks=True)
+@scenario
 def duplicate_vote_counted(world: World) -> None:
     """Needs a duplicate, and a rival that wins the same term."""
     check(world, Flaw.DUPLICATE_VOTE_COUNTED, voters=5)
 
 
-@scenario(disks=True)
+@scenario
 def duplicate_vote_counted_fixed(world: World) -> None:
     check(world, None, voters=5)

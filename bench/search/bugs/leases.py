@@ -93,34 +93,34 @@ def check(world: World, flaw: Flaw | None) -> None:
         assert count == 1, f"{count} increments have written {value}"
 
 
-@scenario(disks=True)
+@scenario
 def no_fencing_token(world: World) -> None:
     """Needs a long pause between the read and the write."""
     check(world, Flaw.NO_FENCING_TOKEN)
 
 
-@scenario(disks=True)
+@scenario
 def no_fencing_token_fixed(world: World) -> None:
     check(world, None)
 
 
-@scenario(disks=True)
+@scenario
 def lease_table_lost(world: World) -> None:
     """Needs a restart, and a holder that is delayed until its token is issued again."""
     check(world, Flaw.LEASE_TABLE_LOST)
 
 
-@scenario(disks=True)
+@scenario
 def lease_table_lost_fixed(world: World) -> None:
     check(world, None)
 
 
-@scenario(disks=True)
+@scenario
 def fence_not_persisted(world: World) -> None:
     """Needs a delayed holder, and a restart just before its write."""
     check(world, Flaw.FENCE_NOT_PERSISTED)
 
 
-@scenario(disks=True)
+@scenario
 def fence_not_persisted_fixed(world: World) -> None:
     check(world, None)

@@ -118,34 +118,34 @@ def check(world: World, flaw: Flaw | None, replicas: int = 2) -> None:
     assert not history.missed, f"a read has missed the acknowledged keys {sorted(history.missed)}"
 
 
-@scenario(disks=True)
+@scenario
 def ack_before_fsync(world: World) -> None:
     """Needs a power failure of one replica, and the loss of the other's copy."""
     check(world, Flaw.ACK_BEFORE_FSYNC)
 
 
-@scenario(disks=True)
+@scenario
 def ack_before_fsync_fixed(world: World) -> None:
     check(world, None)
 
 
-@scenario(disks=True)
+@scenario
 def log_cleared_before_checkpoint(world: World) -> None:
     """Needs a crash between the two steps."""
     check(world, Flaw.LOG_CLEARED_BEFORE_CHECKPOINT, replicas=1)
 
 
-@scenario(disks=True)
+@scenario
 def log_cleared_before_checkpoint_fixed(world: World) -> None:
     check(world, None, replicas=1)
 
 
-@scenario(disks=True)
+@scenario
 def stale_backup_promoted(world: World) -> None:
     """Needs an outage of the backup, and then one of the primary."""
     check(world, Flaw.STALE_BACKUP_PROMOTED)
 
 
-@scenario(disks=True)
+@scenario
 def stale_backup_promoted_fixed(world: World) -> None:
     check(world, None)

@@ -77,34 +77,34 @@ def check(world: World, flaw: Flaw | None) -> None:
         assert tickets.get(key) == ticket, f"order {key} has ticket {tickets.get(key)}, but its client got {ticket}"
 
 
-@scenario(disks=True)
+@scenario
 def deduplication_in_memory(world: World) -> None:
     """Needs a short outage that begins between the sale and the reply."""
     check(world, Flaw.DEDUPLICATION_IN_MEMORY)
 
 
-@scenario(disks=True)
+@scenario
 def deduplication_in_memory_fixed(world: World) -> None:
     check(world, None)
 
 
-@scenario(disks=True)
+@scenario
 def effect_and_key_in_two_steps(world: World) -> None:
     """Needs a short outage that begins between the two writes."""
     check(world, Flaw.EFFECT_AND_KEY_IN_TWO_STEPS)
 
 
-@scenario(disks=True)
+@scenario
 def effect_and_key_in_two_steps_fixed(world: World) -> None:
     check(world, None)
 
 
-@scenario(disks=True)
+@scenario
 def request_counter_restarts(world: World) -> None:
     """Needs a delayed reply, and a restart meanwhile."""
     check(world, Flaw.REQUEST_COUNTER_RESTARTS)
 
 
-@scenario(disks=True)
+@scenario
 def request_counter_restarts_fixed(world: World) -> None:
     check(world, None)

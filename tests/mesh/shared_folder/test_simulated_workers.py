@@ -54,7 +54,7 @@ if __name__ == "__main__":
 def test_every_edit_of_two_workers_counts_although_the_host_is_killed(seed, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     Path("app.py").write_text(APP)
-    with World(seed, isolated=True) as world:
+    with World(seed) as world:
         web = world.host("web", "app.py")
         world.run_until(lambda: web.exit_code is not None, within=120)
     assert capsys.readouterr().out == "[0, 0] 20\n"

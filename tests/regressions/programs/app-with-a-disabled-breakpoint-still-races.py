@@ -20,7 +20,7 @@ def main(counts):
 
 def final_count(seed):
     counts = [0]
-    with World(seed, isolated=True) as world:
+    with World(seed) as world:
         world.host("app", lambda: main(counts))
         world.run_for(1)
     return counts[-1]

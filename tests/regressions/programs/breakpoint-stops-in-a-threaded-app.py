@@ -19,7 +19,7 @@ for seed in range(24):
     output = io.StringIO()
     debugger = pdb.Pdb(stdin=io.StringIO("p answer\nc\n"), stdout=output, nosigint=True, readrc=False)
     sys.breakpointhook = debugger.set_trace
-    with World(seed=seed, isolated=True) as world:
+    with World(seed=seed) as world:
         world.host("app", "app.py")
         world.run_for(1)
     if "(Pdb) 42" not in output.getvalue():

@@ -6,7 +6,7 @@ from gossamer.sim import NodeFailed, World
 
 Path("app.py").write_text("import msgspec\nraise KeyError('already registered')")
 try:
-    with World(isolated=True) as world:
+    with World() as world:
         world.host("app", "app.py")
         world.run_for(1)
 except NodeFailed as error:

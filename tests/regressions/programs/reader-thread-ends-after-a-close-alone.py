@@ -34,7 +34,7 @@ def client(host):
 
 
 ended = []
-with World(seed=1, isolated=True) as world:
+with World(seed=1) as world:
     world.host("server", server)
     world.host("client", lambda: ended.append(client("server")))
     world.run_until(lambda: ended, within=60)

@@ -20,7 +20,7 @@ while True:
 """
 TEST = """import sqlite3
 from gossamer.sim import Nemesis, draw_plan, scenario
-@scenario(isolated=True)
+@scenario
 def test_bank(world):
     bank = world.host("bank", "bank.py")
     world.host("other")

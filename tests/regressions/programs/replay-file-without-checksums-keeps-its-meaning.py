@@ -22,7 +22,7 @@ def main():
 """
 Path("test_bank.py").write_text("""import sqlite3
 from gossamer.sim import Nemesis, draw_plan, scenario
-@scenario(isolated=True)
+@scenario
 def test_bank(world):
     bank = world.host("bank", "bank:main")
     world.host("other")

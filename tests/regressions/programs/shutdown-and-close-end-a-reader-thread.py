@@ -25,7 +25,7 @@ def client(ended):
 
 
 ended = []
-with World(seed=1, isolated=True) as world:
+with World(seed=1) as world:
     world.host("app", lambda: client(ended))
     world.run_for(5)
 assert ended == ["cleanly"]

@@ -18,7 +18,7 @@ def program():
 
 
 results = []
-with World(seed=1, isolated=True) as world:
+with World(seed=1) as world:
     world.host("app", lambda: results.append(program()))
     world.run_until(lambda: results, within=30)
 assert results == [(b"x", 8192)], results

@@ -17,6 +17,6 @@ def program():
     copy.acquire()
 
 
-with World(seed=0, isolated=True) as world:
+with World(seed=0) as world:
     app = world.host("app", program)
     world.run_until(lambda: app.exit_code == 0, within=20)

@@ -9,7 +9,7 @@ from gossamer.sim import NodeFailed, World
 faulthandler.dump_traceback_later(90, exit=True)  # 0.7 waits for ever
 readable, writable = os.pipe()  # the test's, and so real
 try:
-    with World(seed=1, isolated=True) as world:
+    with World(seed=1) as world:
         world.host("app", lambda: os.read(readable, 1))
         world.run_for(1)
 except NodeFailed as error:

@@ -8,7 +8,7 @@ from gossamer.sim import World
 readable, writable = os.pipe()  # the test's, and so real
 threading.Timer(17, os.write, [writable, b"x"]).start()
 results = []
-with World(seed=1, isolated=True) as world:
+with World(seed=1) as world:
     world.host("app", lambda: results.append(os.read(readable, 1)))
     world.run_for(1)
 assert results == [b"x"], results

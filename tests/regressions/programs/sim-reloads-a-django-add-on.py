@@ -14,7 +14,7 @@ import time, django.dispatch, events
 assert isinstance(events.paid, django.dispatch.Signal)
 time.sleep(1000)
 """)
-with World(seed=1, isolated=True) as world:
+with World(seed=1) as world:
     web = world.host("web", "web.py")
     world.run_for(1)
     web.kill()

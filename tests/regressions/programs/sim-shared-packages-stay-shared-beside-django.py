@@ -27,11 +27,11 @@ columns.TYPES.add("image")
 Path("shop.py").write_text("import texting\ntexting.send('Shipped')\n")
 Path("train.py").write_text("import corpora\n")
 
-with mock.patch("texting.send") as send, World(seed=1, isolated=True) as world:
+with mock.patch("texting.send") as send, World(seed=1) as world:
     world.host("shop", "shop.py")
     world.run_for(1)
 assert send.call_count == 1
 
-with World(seed=1, isolated=True) as world:
+with World(seed=1) as world:
     hosts = [world.host(name, "train.py") for name in "ab"]
     world.run_until(lambda: all(host.exit_code == 0 for host in hosts))

@@ -16,7 +16,7 @@ def program():
         lock.acquire()
 
 
-with World(seed=0, isolated=True) as world:
+with World(seed=0) as world:
     locks.append(_multiprocessing.SemLock(1, 0, 1, NAME, True))
     app = world.host("app", program)
     for index in range(2):

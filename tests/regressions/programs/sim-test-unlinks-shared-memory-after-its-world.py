@@ -12,7 +12,7 @@ def program():
 
 
 created = []
-with World(seed=1, isolated=True) as world:
+with World(seed=1) as world:
     world.host("app", program)
     world.run_until(lambda: created, within=30)
 attached = SharedMemory(created[0].name)

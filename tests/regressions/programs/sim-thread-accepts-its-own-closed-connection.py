@@ -16,7 +16,7 @@ def program():
 results = []
 for seed in range(20):
     results.clear()
-    with World(seed=seed, isolated=True) as world:
+    with World(seed=seed) as world:
         world.host("app", program)
         world.run_until(lambda: results, within=30)
     assert results == [(b"x", b"")], results

@@ -6,6 +6,6 @@ from uvloop import new_event_loop
 
 from gossamer.sim import World
 
-with World(seed=0, isolated=True) as world:
+with World(seed=0) as world:
     app = world.host("app", lambda: new_event_loop().run_until_complete(asyncio.sleep(60)))
     world.run_until(lambda: app.exit_code == 0, within=61)

@@ -10,7 +10,7 @@ loops = []
 with World(seed=0) as world:
     world.host("app", lambda: loops.append(new_event_loop()))
     world.run_for(1)
-with World(seed=0, isolated=True) as world:
+with World(seed=0) as world:
     world.host("app")
     world.run_for(1)
     loops.append(new_event_loop())

@@ -9,7 +9,7 @@ def recovered():
     return False
 
 
-@scenario(isolated=True)
+@scenario
 def stuck(world):
     world.host("app", lambda: time.sleep(99))
     world.run_until(recovered, within=1)

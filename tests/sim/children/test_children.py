@@ -46,7 +46,7 @@ def host_of(world, source):
 
 
 def run(source):
-    with World(isolated=True) as world:
+    with World() as world:
         host = host_of(world, source)
         world.run_until(lambda: host.exit_code is not None, within=10)
     return world
@@ -54,7 +54,7 @@ def run(source):
 
 @pytest.mark.parametrize("end", ["kill", "crash", "signal"])
 def test_children_end_with_their_program_and_free_their_port(end):
-    with World(isolated=True) as world:
+    with World() as world:
         host = host_of(world, SERVER)
         world.run_for(1)
         assert len(host.machine.processes) == 2
@@ -67,7 +67,7 @@ def test_children_end_with_their_program_and_free_their_port(end):
 
 
 def test_a_pause_of_a_program_freezes_its_children():
-    with World(isolated=True) as world:
+    with World() as world:
         host = host_of(world, SERVER)
         world.run_for(0.5)
         with host.pause():
@@ -93,7 +93,7 @@ def test_only_a_failed_assertion_of_a_child_fails_the_run(start):
 
 
 def test_a_failure_lists_each_child_under_its_host():
-    with pytest.raises(NotReached) as caught, World(isolated=True) as world:
+    with pytest.raises(NotReached) as caught, World() as world:
         host_of(world, "if __name__ == '__main__': subprocess.run([sys.executable, '-c', '{}[1]'])\n" + SERVER)
         world.run_until(lambda: False, within=1)
     lines = caught.value.__notes__[1].splitlines()
@@ -203,7 +203,7 @@ def test_the_pipe_of_a_shared_library_outlasts_its_process_and_its_world(create,
         time.sleep(1000)
 
     for _ in range(2):
-        with World(isolated=True) as world:
+        with World() as world:
             host = world.host("app", main)
             world.run_for(1)
             getattr(host, end)()
@@ -257,7 +257,7 @@ def test_a_queue_of_the_test_outlasts_a_program_that_has_filled_it():
         results.put("done")
         time.sleep(1)
 
-    with World(isolated=True) as world:
+    with World() as world:
         world.host("worker", main)
         world.run_for(3)
     assert results.get(timeout=60) == "done"
@@ -290,7 +290,7 @@ def test_a_child_closes_only_its_own_output(closing, capsys):
 
 def test_the_output_of_a_child_goes_to_the_current_stream_of_the_test(capsys):
     child = "import time; print('early'); time.sleep(2); print('late')"
-    with World(isolated=True) as world:
+    with World() as world:
         host_of(world, f"subprocess.run([sys.executable, '-c', {child!r}])")
         world.run_for(1)
         with redirect_stdout(io.StringIO()) as redirected:
@@ -316,7 +316,7 @@ def test_a_raw_semaphore_wakes_a_child_and_leaves_nothing_real_after_a_kill(caps
         lock.release()
         time.sleep(1000)
     """
-    with World(isolated=True) as world:
+    with World() as world:
         host = host_of(world, source)
         world.run_for(2)
         host.kill()
@@ -328,7 +328,7 @@ def test_a_real_semaphore_of_the_test_wakes_a_waiter_with_a_copy():
     lock = _multiprocessing.SemLock(1, 0, 1, f"/gossamer-test-{os.getpid()}", False)
     copy = inside.copy_of_semaphore(lock)
     _multiprocessing.sem_unlink(lock.name)
-    with World(isolated=True) as world:
+    with World() as world:
         host = world.host("app", lambda: copy.acquire())
         world.run_for(1)
         assert host.exit_code is None

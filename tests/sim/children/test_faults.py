@@ -38,7 +38,7 @@ def project(tmp_path, monkeypatch):
 
 
 def under_faults(kind, *, aimed):
-    @scenario(isolated=True)
+    @scenario
     def workers(world):
         web = world.host("web", "app.py")
         world.run_for(0.2)

@@ -97,7 +97,7 @@ def on_linux(name):
 
 def on_a_host(name):
     try:
-        with World(seed=0, isolated=True) as world:
+        with World(seed=0) as world:
             host = world.host("app", "case.py", args=[name], share=["tests"])
             world.run_until(lambda: host.exit_code is not None, within=VIRTUAL_LIMIT_S)
             verdict = host.path("verdict").read_text()
@@ -110,7 +110,7 @@ def on_a_host(name):
 
 def run_all(run, names, jobs):
     """Return the verdict of each case. Its first word is "passed", "skipped", "differs" or "hangs"."""
-    with World(isolated=True):  # so that no case pays for the first world
+    with World():  # so that no case pays for the first world
         pass
     gc.freeze()
     waiting = [*reversed(names)]

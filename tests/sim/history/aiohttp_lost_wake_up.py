@@ -28,7 +28,7 @@ async def app(results):
     await asyncio.gather(*(user() for _ in range(5)))
 
 
-@scenario(isolated=True)
+@scenario
 def workload(world):
     results = []
     world.host("api", http_server)

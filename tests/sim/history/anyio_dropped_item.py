@@ -28,7 +28,7 @@ async def app():
     await asyncio.gather(produce(), consume())
 
 
-@scenario(isolated=True)
+@scenario
 def workload(world):
     world.host("app", app)
     under_faults(world)

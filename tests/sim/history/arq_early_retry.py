@@ -27,7 +27,7 @@ async def worker(early):
         await asyncio.sleep(1)
 
 
-@scenario(isolated=True)
+@scenario
 def workload(world):
     early = []
     world.host("redis", Redis())

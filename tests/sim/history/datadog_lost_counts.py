@@ -35,7 +35,7 @@ def app():
             time.sleep(0.5)
 
 
-@scenario(isolated=True)
+@scenario
 def workload(world):
     world.host("app", __file__, reload=["datadog"])  # threads switch only in the app's own packages
     under_faults(world)

@@ -24,7 +24,7 @@ def app():
         threading.Thread(target=work).start()
 
 
-@scenario(isolated=True)
+@scenario
 def workload(world):
     world.host("app", app)
     under_faults(world)

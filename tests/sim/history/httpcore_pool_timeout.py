@@ -27,7 +27,7 @@ async def app(served):
     await asyncio.gather(*(user() for _ in range(4)))
 
 
-@scenario(isolated=True)
+@scenario
 def workload(world):
     served = []
     world.host("api", http_server)

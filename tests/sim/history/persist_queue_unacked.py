@@ -25,7 +25,7 @@ def app(accepted, done):
         time.sleep(0.3)
 
 
-@scenario(isolated=True)
+@scenario
 def workload(world):
     accepted = set()
     done = set()

@@ -19,7 +19,7 @@ def app(saved):
         time.sleep(0.5)
 
 
-@scenario(isolated=True)
+@scenario
 def workload(world):
     saved = []
     world.host("app", lambda: app(saved))

@@ -25,7 +25,7 @@ async def app():
     await asyncio.gather(*map(user, "abc"))
 
 
-@scenario(isolated=True)
+@scenario
 def workload(world):
     world.host("redis", Redis())
     world.host("app", app)

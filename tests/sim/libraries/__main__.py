@@ -20,7 +20,7 @@ name, *seeds = sys.argv[1:]
 output = io.StringIO()
 
 
-@scenario(disks=True, isolated=STACKS[name].is_isolated)
+@scenario
 def under_default_faults(world):
     STACKS[name].add_hosts(world)
     nemesis = Nemesis(world, draw_plan(world, 10))

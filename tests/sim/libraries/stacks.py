@@ -10,7 +10,6 @@ from gossamer import sim
 class Stack(NamedTuple):
     needs: str  # a module
     add_hosts: Callable[[sim.World], None]
-    is_isolated: bool = True
     program: str = ""  # if it is not named after the stack
 
 
@@ -71,11 +70,10 @@ STACKS = {
     "uvicorn": Stack("uvicorn", served("uvicorn app:app --host=0.0.0.0 --workers=2"), program="workers"),
     "waitress": Stack("waitress", served("waitress --port=8000 app:app")),
     **{name: Stack(name, partial(on_redis, command)) for name, command in WORKERS.items()},
-    # These also cover worlds that have only ``disks=True``.
-    "flask": Stack("flask", scripts("server", "client"), is_isolated=False),
-    "openai": Stack("openai", scripts("server", "client"), is_isolated=False),
-    "pysyncobj": Stack("pysyncobj", scripts("server", "client", "spare"), is_isolated=False),
-    "redis": Stack("fakeredis", scripts("server", "client"), is_isolated=False),
-    "socketio": Stack("socketio", scripts("server", "client"), is_isolated=False),
-    "sqlmodel": Stack("sqlmodel", scripts("server", "client"), is_isolated=False),
+    "flask": Stack("flask", scripts("server", "client")),
+    "openai": Stack("openai", scripts("server", "client")),
+    "pysyncobj": Stack("pysyncobj", scripts("server", "client", "spare")),
+    "redis": Stack("fakeredis", scripts("server", "client")),
+    "socketio": Stack("socketio", scripts("server", "client")),
+    "sqlmodel": Stack("sqlmodel", scripts("server", "client")),
 }

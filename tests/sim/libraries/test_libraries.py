@@ -74,7 +74,7 @@ from gossamer.sim import NodeFailed, World
 
 for isolated in (True, False):
     try:
-        with World(disks=True, isolated=isolated) as world:
+        with World(isolated=isolated) as world:
             world.host("app", sys.argv[1], args=sys.argv[2:], restart=True)
             world.run_for(1)
     except NodeFailed as error:
@@ -125,7 +125,7 @@ def test_psutil_sees_the_processes_of_its_host(tmp_path, monkeypatch):
         assert not psutil.pid_exists(other.pid)
         assert not other.is_running()
 
-    with World(isolated=True) as world:
+    with World() as world:
         host = world.host("app")
         monitor = host.spawn(end_the_other)
         world.run_until(lambda: (host.exit_code, monitor.exit_code) == (-15, 0))

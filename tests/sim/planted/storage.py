@@ -21,7 +21,7 @@ from urllib.request import ProxyHandler, build_opener
 from gossamer.sim import World
 from tests.sim.planted.support import PORT, Check, are_unique, call, order_with_retries, planted, repeat, serve
 
-with_disks = partial(planted, disks=True)
+with_disks = partial(planted)
 
 
 def sync_folder(folder: str = ".") -> None:

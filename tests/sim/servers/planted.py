@@ -48,7 +48,7 @@ def planted(app):
 
 
 def scenario_of(app, *, fixed):
-    @scenario(isolated=True)
+    @scenario
     def under_default_faults(world):
         holds = app(world, fixed)
         nemesis = Nemesis(world, draw_plan(world, FAULTS_S))

@@ -89,7 +89,7 @@ def with_django():
 
 
 def run(seed):
-    with World(seed, isolated=True) as world:
+    with World(seed) as world:
         db = add_postgres(world, SETUP)
         cache = add_redis(world)
         world.start_hosts()

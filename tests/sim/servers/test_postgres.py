@@ -35,7 +35,7 @@ def postgres():
 
 @pytest.fixture
 def world(postgres):
-    with World(1, isolated=True) as world:
+    with World(1) as world:
         world.host("db", postgres)
         world.start_hosts()
         yield world
@@ -335,7 +335,7 @@ def test_each_session_has_its_own_keepalive(world, postgres):
 
 
 def test_a_long_wait_for_a_row_needs_few_sessions():
-    with World(isolated=True, skip_idle=False) as world:
+    with World(skip_idle=False) as world:
         postgres = Postgres(setup="CREATE SEQUENCE checks; CREATE TABLE start AS SELECT now() AS at")
         world.host("db", postgres)
         is_due = "SELECT now() > at + '60s', nextval('checks') FROM start"
@@ -356,7 +356,7 @@ def test_a_server_that_is_collecting_an_ended_backend_is_not_taken_for_idle(monk
             os.path.lexists(path)
         disconnect(server, session)
 
-    with World(isolated=True) as world:
+    with World() as world:
         postgres = Postgres()
         world.host("db", postgres)
         world.run_for(1)

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 
 
 def run(main, **settings):
-    with World(1, isolated=True) as world:
+    with World(1) as world:
         world.host("cache", Redis(settings=settings))
         client = asyncio.to_thread(lambda: main(redis.from_url("redis://cache:6379", socket_timeout=None)))
         world.run_in(world.host("app"), client, within=1e8)
@@ -91,7 +91,7 @@ def test_mistakes_are_explained():
 
 
 def test_a_query_chooses_its_database_by_argument_and_refuses_select():
-    with World(isolated=True) as world:
+    with World() as world:
         cache = Redis()
         world.host("cache", cache)
         cache.query("SET", "key", "value", database=1)

@@ -51,7 +51,7 @@ SHOP = Postgres(user="shop", database="orders", setup=migrate)
 def test_the_seed_that_runs_the_setup_is_like_a_later_one():
     runs = []
     for _ in range(2):
-        with World(0, isolated=True) as world:
+        with World(0) as world:
             world.host("other")
             db = world.host("db", SHOP)
             SHOP.query(f"INSERT INTO ids VALUES ('{world.run(new_id())}')")
@@ -70,7 +70,7 @@ def test_a_coroutine_can_add_the_server():
     async def add():
         world.host("db", SHOP)
 
-    with World(0, isolated=True) as world:
+    with World(0) as world:
         world.run(add())
         assert SHOP.query("SELECT count(*) FROM ids") == [(1,)]
 
@@ -107,7 +107,7 @@ def record(event):
 def migrate(world):
     record("setup")
 
-@scenario(isolated=True, seeds=range(2))
+@scenario(seeds=range(2))
 def test_app(world):
     world.host("db", Postgres(setup=migrate))
     record("run")

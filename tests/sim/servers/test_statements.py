@@ -42,7 +42,7 @@ def test_statements_have_their_values_lines_and_replies():
             psycopg2.connect(DSN).cursor().execute("SELECT 1 / %s", [0])
         redis.Redis("cache", password="hunter2").incrby("stock", 7)
 
-    @scenario(isolated=True)
+    @scenario
     def talk(world):
         world.host("db", Postgres())
         world.host("cache", Redis(settings={"requirepass": "hunter2"}))

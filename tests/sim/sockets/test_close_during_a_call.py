@@ -30,7 +30,7 @@ def start_call(call, outcomes):
 
 def simulated(program, seed):
     results = []
-    with World(seed, isolated=True) as world:
+    with World(seed) as world:
         world.host("app", lambda: results.append(program()))
         world.run_until(lambda: results, within=60)
     return results[0]

@@ -32,7 +32,7 @@ def assert_runs_as_a_real_process(script):
     subprocess.run([sys.executable, "-S", "app.py"], check=True)
     expected = Path("out").read_text()
     Path("out").unlink()
-    with World(isolated=True) as world:
+    with World() as world:
         hosts = [world.host(name, "app.py") for name in "ab"]
         world.run_for(5)
         for host in hosts:
@@ -71,7 +71,7 @@ def test_logging_is_configured_for_each_process_alone(steps):
 
 
 def test_the_test_still_captures_the_log_of_a_host(caplog):
-    with caplog.at_level("INFO", logger="orders"), World(isolated=True) as world:
+    with caplog.at_level("INFO", logger="orders"), World() as world:
         world.host("app", lambda: logging.getLogger("orders").info("paid"))
     assert caplog.messages == ["paid"]
 
@@ -129,7 +129,7 @@ def test_no_clean_up_of_a_process_runs_after_its_world(tmp_path):
     )
     test = (
         "import sys; sys.path.append('site-packages')\nimport telemetry\nfrom gossamer.sim import World\n"
-        "with World(isolated=True) as world: world.host('a', 'app.py').kill().remove()\n"
+        "with World() as world: world.host('a', 'app.py').kill().remove()\n"
         "print(len(telemetry.kept)); telemetry.kept.clear()"
     )
     assert subprocess.check_output([sys.executable, "-c", test], cwd=tmp_path, text=True) == "2\n"
@@ -149,7 +149,7 @@ def test_pids_follow_the_seed_and_reach_the_living_processes_of_one_machine():
                 with suppress(ProcessLookupError):
                     os.kill(pid, 15)
 
-        with World(seed, isolated=True) as world:
+        with World(seed) as world:
             web, other = world.host("web", main), world.host("other", main)
             web.kill().remove()
             web.spawn(end_all)
@@ -181,7 +181,7 @@ def test_a_file_lock_excludes_other_processes_until_its_holder_ends(call, seed):
                 holders.remove(index)
             time.sleep(random.random())
 
-    with World(seed, isolated=True) as world:
+    with World(seed) as world:
         host = world.host("web")
         programs = [host.spawn(partial(main, index)) for index in range(3)]
         for index in [0, 1, 2] * 5:
@@ -193,7 +193,7 @@ def test_a_file_lock_excludes_other_processes_until_its_holder_ends(call, seed):
 
 def test_a_failed_run_names_the_shared_packages_that_the_app_imports():
     Path("app.py").write_text("import json, gossamer, click, prometheus_client\ndef f():\n    import msgspec\nf()")
-    with pytest.raises(KeyError, match=r"reload=\['msgspec'\]"), World(isolated=True) as world:
+    with pytest.raises(KeyError, match=r"reload=\['msgspec'\]"), World() as world:
         world.host("app", "app.py", share=["click"])
         world.run_for(1)
         raise KeyError("sales")
@@ -231,7 +231,7 @@ def test_the_add_ons_of_an_installed_program_use_the_same_copy_of_it(tmp_path, m
     (installed / "carafe_sql.py").write_text("from carafe import context\n")
     monkeypatch.syspath_prepend(installed)
     try:
-        with World(isolated=True) as world:
+        with World() as world:
             hosts = [world.host(name, "carafe:main", share=share) for name in "ab"]
             world.run_for(1)
             assert [host.exit_code for host in hosts] == [0, 0]
@@ -304,7 +304,7 @@ def test_threads_and_signals_act_as_in_a_real_process(name):
 @pytest.mark.parametrize(("seconds", "starts"), [(5, 1), (15, 2)])
 def test_a_thread_delays_the_restart_of_a_failed_program(ending, seconds, starts):
     Path("app.py").write_text(f"import sys, threading\nthreading.Timer(10, int).start()\n{ending}")
-    with World(isolated=True) as world:
+    with World() as world:
         world.host("a", "app.py", restart=True)
         world.run_for(seconds)
     assert len(world.logged) == starts
@@ -312,7 +312,7 @@ def test_a_thread_delays_the_restart_of_a_failed_program(ending, seconds, starts
 
 
 def test_sigstop_is_refused_with_a_remedy():
-    with World(isolated=True) as world:
+    with World() as world:
         host = world.host("a", partial(time.sleep, 10))
         with pytest.raises(NotSimulated, match="pause"):
             host.signal(signal.SIGSTOP)

@@ -14,7 +14,7 @@ def test_a_wrapper_of_the_output_does_not_close_that_of_the_test(monkeypatch):
 
     written = io.BytesIO()
     monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(written))
-    with World(isolated=True) as world:
+    with World() as world:
         world.host("app", main)
     del world
     gc.collect()
