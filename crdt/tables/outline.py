@@ -22,6 +22,7 @@ import msgspec
 
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.value import Value
+from gossamer.crdt.tables.item_defaults import Path, item_defaults
 from gossamer.crdt.tables.model import Model, stored_form
 from gossamer.crdt.tables.shape import Shape, is_marker
 from gossamer.crdt.typed.fields import (
@@ -94,12 +95,13 @@ class TypeOutline(msgspec.Struct, frozen=True, omit_defaults=True):
         return self.kind == "choice" or self.kind in LEAVES
 
 
-class Outline(msgspec.Struct, frozen=True):
+class Outline(msgspec.Struct, frozen=True, omit_defaults=True):
     """A model's schema. ``shapes[0]`` is the record. If ``is_complete``, fitting ``type`` implies fitting the model."""
 
     shapes: tuple[ShapeOutline, ...]
     type: TypeOutline
     is_complete: bool
+    item_defaults: tuple[Path, ...] = ()
 
     def encode(self) -> bytes:
         return msgspec.msgpack.encode(self)
@@ -110,7 +112,8 @@ def outline_of(model: Model) -> Outline:
     """Return the schema of ``model``, for a node that lacks its class."""
     writer = _TypeWriter()
     described = writer.describe(model.root, (), ())
-    return Outline(shape_outlines(model.shape, is_declared=True), described, writer.is_complete)
+    defaults = tuple(item_defaults(model.root, model.shape))
+    return Outline(shape_outlines(model.shape, is_declared=True), described, writer.is_complete, defaults)
 
 
 def has_all_defaults(outline: TypeOutline) -> bool:
