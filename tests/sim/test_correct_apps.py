@@ -158,9 +158,8 @@ def test_a_clean_up_that_never_ends_is_abandoned(in_thread, waits):
     assert events == ["call"], "debuggers still work"
 
 
-@pytest.mark.parametrize("disks", [True, False])
 @pytest.mark.parametrize("kind", ["task", "asyncio.run", "thread", "blocked task"])
-def test_a_running_app_releases_what_it_shares_with_later_worlds(kind, disks, tmp_path, monkeypatch):
+def test_a_running_app_releases_what_it_shares_with_later_worlds(kind, tmp_path, monkeypatch):
     held = []
 
     @contextmanager
@@ -196,7 +195,7 @@ def test_a_running_app_releases_what_it_shares_with_later_worlds(kind, disks, tm
         "blocked task": blocked,
     }
     monkeypatch.chdir(tmp_path)
-    with World(disks=disks) as world:
+    with World() as world:
         world.host("a", programs[kind])
         world.run_for(1)
         assert held
@@ -226,8 +225,7 @@ def test_a_world_without_an_apps_code_is_freed():
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="it counts descriptors in /proc")
-@pytest.mark.parametrize("disks", [True, False])
-def test_dead_processes_keep_a_bounded_number_of_descriptors(disks, tmp_path, monkeypatch):
+def test_dead_processes_keep_a_bounded_number_of_descriptors(tmp_path, monkeypatch):
     def main():
         _held = open("file"), sqlite3.connect("app.db")  # noqa: PTH123, SIM115
         time.sleep(60)
@@ -236,11 +234,11 @@ def test_dead_processes_keep_a_bounded_number_of_descriptors(disks, tmp_path, mo
     (tmp_path / "file").touch()
     descriptors = Path("/proc/self/fd")
     before = len([*descriptors.iterdir()])
-    with World(disks=disks) as world:
+    with World() as world:
         host = world.host("a", main)
         for _ in range(120):
             host.kill().remove()
-    assert len([*descriptors.iterdir()]) <= before + (0 if disks else 100)
+    assert len([*descriptors.iterdir()]) <= before
 
 
 def test_a_host_frees_its_closed_event_loops():

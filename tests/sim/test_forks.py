@@ -1,4 +1,4 @@
-"""Each seed of an isolated scenario runs in a forked child: in the commands, and with ``pytest --sim-fork``."""
+"""Each seed of a user's scenario runs in a forked child: in the commands, and with ``pytest --sim-fork``."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""With ``disks=True`` a host's files behave as real ones, belong to it alone, and lose only what was not synced."""
+"""A host's files behave as real ones, belong to it alone, and lose only what was not synced."""
 
 import asyncio
 import errno
@@ -320,14 +320,13 @@ def test_slow_and_failing_disks_reach_files_only_when_asked_for(project):
             assert not {fault.kind for fault in draw_plan(world, 100)} & {"failing_disk", "rot", "wipe", "death"}
 
 
-@pytest.mark.parametrize("disks", [True, False])
-def test_each_write_to_a_shared_file_is_named(project, disks):
-    with World(disks=disks) as world:
+def test_each_write_to_a_shared_file_is_named(project):
+    with World() as world:
         host = world.host("a")
         on(world, host, write, "wb", "../outside")
         on(world, host, lambda: sqlite3.connect("app.db").close())
     assert "a write to ../outside by a" in world.warnings[0]
-    assert any("app.db" in line for line in world.warnings) == os.path.exists("app.db") == (not disks)
+    assert not any("app.db" in line for line in world.warnings) and not os.path.exists("app.db")
 
 
 @pytest.mark.parametrize("kind", ["main thread", "other thread", "handler of a spawned node"])
@@ -358,14 +357,14 @@ def test_a_kill_falls_between_two_commits(project, kind):
                 world.host("a", partial(repeat, handle))
             world.run_for(1)
             Nemesis(world, draw_plan(world, 5, ["kill"])).run(5)
-        with closing(sqlite3.connect(f"{seed}.db")) as db:
-            return db.execute("SELECT sum(number) FROM step").fetchone() != (0,)
+            path = f"{seed}.db" if kind == "handler of a spawned node" else world.nodes[0].path(f"{seed}.db")
+            with closing(sqlite3.connect(path)) as db:
+                return db.execute("SELECT sum(number) FROM step").fetchone() != (0,)
 
     assert any(map(is_halfway, range(60)))
 
 
-@pytest.mark.parametrize("disks", [True, False])
-def test_faults_are_aimed_at_file_calls_only_on_simulated_disks(project, disks):
+def test_faults_are_aimed_at_file_calls(project):
     def is_interrupted(seed):
         unfinished = []
 
@@ -381,12 +380,12 @@ def test_faults_are_aimed_at_file_calls_only_on_simulated_disks(project, disks):
                 os.remove("final")
                 unfinished.pop()
 
-        with World(seed, disks=disks) as world:
+        with World(seed) as world:
             world.host("a", main)
             Nemesis(world, draw_plan(world, 5, ["crash", "kill"])).run(5)
         return bool(unfinished)
 
-    assert any(map(is_interrupted, range(10))) == disks
+    assert any(map(is_interrupted, range(10)))
 
 
 def test_a_crash_inside_the_lock_of_a_library_leaves_that_lock_free(project):

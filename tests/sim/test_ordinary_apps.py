@@ -85,9 +85,16 @@ def test_sim_app_reports_replicas_that_differ(folder):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("options", [(), ("--shared-files",)])
-def test_sim_app_writes_real_files_only_on_request(folder, options):
+@pytest.mark.parametrize("options", [(), ("--isolated",)])
+def test_sim_app_writes_no_real_file(folder, options):
     (folder / "output.py").write_text("import pathlib, time; pathlib.Path('out.txt').write_text('x'); time.sleep(999)")
     done = sim(folder, "app", "output.py", "--seeds", 1, "--jobs", 1, "--seconds", 1, *options)
     assert done.returncode == 0, done.stderr
-    assert (folder / "out.txt").exists() == bool(options)
+    assert not (folder / "out.txt").exists()
+
+
+def test_the_option_for_shared_files_names_the_upgrade_step(folder):
+    (folder / "idle.py").touch()
+    done = sim(folder, "app", "idle.py", "--shared-files")
+    assert done.returncode == 2
+    assert "removed in 0.9" in done.stderr

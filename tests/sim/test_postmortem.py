@@ -1,4 +1,4 @@
-"""The failure of an isolated world lists each program, with its last exit or the places where it waits."""
+"""The failure of a world lists each program, with its last exit or the places where it waits."""
 
 import signal
 import sys
@@ -183,11 +183,10 @@ def test_an_assertion_that_fails_at_a_restart_suggests_no_reloading(library):
     assert "reload=" not in "".join(traceback.format_exception(failure.value))
 
 
-@pytest.mark.parametrize("isolated", [False, True])
-def test_the_terminal_and_the_report_list_the_programs_of_an_isolated_world(isolated):
+def test_the_terminal_and_the_report_list_the_programs():
     Path("app.py").write_text(IMPORTS + WAITS["task"])
 
-    @scenario(isolated=isolated)
+    @scenario
     def fails(world):
         world.host("a", "app.py")
         world.host("b", "app.py")
@@ -197,7 +196,7 @@ def test_the_terminal_and_the_report_list_the_programs_of_an_isolated_world(isol
     recorder = Recorder()
     outcome = fails.run(0, recorder=recorder)
     failure = data_of(fails, outcome, recorder, "")["broke"]
-    assert outcome.explain().count("app.py:3 in main") == isolated
-    assert outcome.explain().endswith("waits at the same places as a") == isolated
-    assert [program["name"] for program in failure["programs"]] == (["a", "b"] if isolated else [])
+    assert outcome.explain().count("app.py:3 in main") == 1
+    assert outcome.explain().endswith("waits at the same places as a")
+    assert [program["name"] for program in failure["programs"]] == ["a", "b"]
     assert "app.py:3" not in failure["context"]

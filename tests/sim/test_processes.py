@@ -1,4 +1,4 @@
-"""A process of an isolated world behaves as a real one, and leaves nothing behind in the test's."""
+"""A process of a host behaves as a real one, and leaves nothing behind in the test's."""
 
 import logging
 import os
@@ -199,13 +199,11 @@ def test_a_failed_run_names_the_shared_packages_that_the_app_imports():
         raise KeyError("sales")
 
 
-@pytest.mark.parametrize(
-    ("method", "isolated"), [("fork", True), ("spawn", True), ("forkserver", True), ("forkserver", False)]
-)
-def test_a_child_process_is_refused_with_the_recipes(method, isolated):
+@pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
+def test_a_child_process_is_refused_with_the_recipes(method):
     import multiprocessing
 
-    with pytest.raises(NodeFailed, match=r"gunicorn.*Celery.*rq.*dramatiq"), World(isolated=isolated) as world:
+    with pytest.raises(NodeFailed, match=r"gunicorn.*Celery.*rq.*dramatiq"), World() as world:
         world.host("app", multiprocessing.get_context(method).Process().start)
 
 

@@ -1,4 +1,4 @@
-"""What seeds search for with ``isolated=True``: thread races, deploys and partitions. And what a power cut spares."""
+"""What seeds search for: thread races, deploys and partitions. And what a power cut spares."""
 
 import contextlib
 import json
@@ -10,7 +10,6 @@ import sys
 import threading
 import time
 import urllib.parse
-from collections import Counter
 from functools import partial
 from pathlib import Path
 
@@ -81,13 +80,10 @@ def fails(seed, program, **options):
 @pytest.mark.parametrize("increment", [by_own_function, by_builtin, by_library])
 def test_a_missing_lock_is_found_and_a_lock_cures_it(increment):
     racy = partial(counting, increment, contextlib.nullcontext())
-    seed = next(seed for seed in range(100) if fails(seed, racy, isolated=True))
-    assert fails(seed, racy, isolated=True)
-    assert not fails(seed, racy, disks=True)
-    assert not fails(seed, racy, isolated=True, plan=Plan(left_out=frozenset({"preemption"})))
-    assert not any(
-        fails(other, partial(counting, increment, threading.Lock()), isolated=True) for other in range(seed + 5)
-    )
+    seed = next(seed for seed in range(100) if fails(seed, racy))
+    assert fails(seed, racy)
+    assert not fails(seed, racy, plan=Plan(left_out=frozenset({"preemption"})))
+    assert not any(fails(other, partial(counting, increment, threading.Lock())) for other in range(seed + 5))
     assert sys.getprofile() is None
 
 
@@ -113,9 +109,9 @@ def test_thread_switches_depend_on_no_cache_and_no_log_level(caplog):
     switches = 0
     for seed in range(12):
         urllib.parse.urlsplit.cache_clear()
-        cold = run(seed, partial(in_threads, work), isolated=True)
+        cold = run(seed, partial(in_threads, work))
         with caplog.at_level(logging.INFO):
-            warm = run(seed, partial(in_threads, work), isolated=True)
+            warm = run(seed, partial(in_threads, work))
         assert cold.trace_hash == warm.trace_hash
         switches += cold.stats["faults"].get("preemption", 0)
     assert switches
@@ -134,7 +130,7 @@ def test_a_computation_takes_almost_no_virtual_time_and_sqlite_may_call_the_app(
         in_threads(work)
         assert time.monotonic() - began < 0.01
 
-    assert [run(seed, program, isolated=True).nodes[0].exit_code for seed in range(4)] == [0] * 4
+    assert [run(seed, program).nodes[0].exit_code for seed in range(4)] == [0] * 4
 
 
 # -- drawn faults ------------------------------------------------------------------------------------------------------
@@ -156,7 +152,7 @@ def draining(events, seconds):
 @pytest.mark.parametrize(("seconds", "end"), [(SIGTERM_GRACE_S - 1, ["drained"]), (SIGTERM_GRACE_S + 1, [])])
 def test_a_deploy_waits_for_the_grace_period_and_always_restarts(seconds, end):
     events = []
-    with World(isolated=True) as world:
+    with World() as world:
         world.host("app", partial(draining, events, seconds))
         nemesis = Nemesis(world, [Planned(SECOND, SECOND, "sigterm", ("app",), "sigterm.1")])
         nemesis.run(2)
@@ -165,7 +161,7 @@ def test_a_deploy_waits_for_the_grace_period_and_always_restarts(seconds, end):
 
 
 def two_programs_under_faults(seed, plan=None):
-    with World(seed, isolated=True, plan=plan) as world:
+    with World(seed, plan=plan) as world:
         first = world.host("app", partial(draining, [], 1))
         programs = [first, first.spawn(partial(draining, [], 20), restart=seed % 2), world.host("other")]
         nemesis = Nemesis(world, draw_plan(world, 10))
@@ -187,20 +183,15 @@ def test_all_programs_run_after_any_plan_and_its_record_repeats_it(seeds):
     assert hit >= {("sigterm", False), ("pause", False), ("pause", True), ("kill", True)}
 
 
-def test_only_isolated_worlds_draw_deploys_and_focus_on_partitions():
-    def plans_by_kind(**options):
-        plans = Counter()
-        for seed in range(50):
-            with World(seed, **options) as world:
-                world.host("a")
-                world.host("b")
-                plans.update({planned.kind for planned in draw_plan(world, 10)})
-        return plans
-
-    plain = plans_by_kind(disks=True)
-    isolated = plans_by_kind(isolated=True)
-    assert plain["sigterm"] == 0 < isolated["sigterm"]
-    assert isolated["partition"] > plain["partition"]
+def test_some_seeds_have_only_deploys_and_some_only_partitions():
+    plans = set()
+    for seed in range(100):
+        with World(seed) as world:
+            world.host("a")
+            world.host("b")
+            plans.add(frozenset(planned.kind for planned in draw_plan(world, 10) if "spare" not in planned.key))
+    assert {"sigterm"} in plans
+    assert {"partition", "one_way", "loss"} in plans
 
 
 # -- write-back --------------------------------------------------------------------------------------------------------
@@ -222,7 +213,7 @@ def test_a_power_cut_spares_every_change_that_is_a_minute_old(pauses, disk):
                 time.sleep(pause)
         time.sleep(10)
 
-    with World(len(pauses), isolated=True) as world:
+    with World(len(pauses)) as world:
         host = world.host("app", program)
         world.run_for(sum(pauses))
         host.crash(disk)
@@ -234,9 +225,8 @@ def test_a_power_cut_spares_every_change_that_is_a_minute_old(pauses, disk):
                 assert not host.path(f"file{number}").exists()
 
 
-@pytest.mark.parametrize(("isolated", "largest_s"), [(True, 86400), (False, 3e7)])
-def test_the_clock_of_an_isolated_host_jumps_by_at_most_a_day(isolated, largest_s):
-    with World(1, isolated=isolated) as world:
+def test_the_clock_of_a_host_jumps_by_at_most_a_day():
+    with World(1) as world:
         world.host("a")
         plan = draw_plan(world, 1000, ["skew", "strobe"], aimed=False)
-    assert max(fault.parameters[1] for fault in plan) == largest_s
+    assert max(fault.parameters[1] for fault in plan) == 86400

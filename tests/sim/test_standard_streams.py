@@ -1,4 +1,4 @@
-"""What an isolated process does to its standard streams leaves those of the test usable."""
+"""What a host's process does to its standard streams leaves those of the test usable."""
 
 import gc
 import io

@@ -35,9 +35,8 @@ def _in_an_empty_project(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-@pytest.mark.parametrize("isolated", [False, True])
 @pytest.mark.parametrize("reaction", [lambda: None, lambda: sys.exit(1), lambda: time.sleep(100)])
-def test_ctrl_c_ends_the_run_although_a_program_catches_it(isolated, reaction, request):
+def test_ctrl_c_ends_the_run_although_a_program_catches_it(reaction, request):
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     request.addfinalizer(lambda: signal.signal(signal.SIGINT, before))
     send_real_signal = ctypes.CDLL(None)["raise"]
@@ -48,7 +47,7 @@ def test_ctrl_c_ends_the_run_although_a_program_catches_it(isolated, reaction, r
             send_real_signal(signal.SIGINT)
         reaction()
 
-    with World(isolated=isolated) as world:
+    with World() as world:
         world.host("web", server, restart=True)
         with pytest.raises(KeyboardInterrupt):
             world.run_for(10)
@@ -68,7 +67,7 @@ def test_silenced_hosts_reach_no_standard_stream(capfd):
 @pytest.mark.slow
 def test_a_search_prints_only_its_json():
     Path("app.py").write_text(NOISY)
-    command = [sys.executable, "-m", "gossamer", "sim", "app", "app.py", "--isolated", "--seeds=1", "--json"]
+    command = [sys.executable, "-m", "gossamer", "sim", "app", "app.py", "--seeds=1", "--json"]
     done = subprocess.run([*command, "--jobs=1"], capture_output=True, text=True, check=True)
     assert json.loads(done.stdout)
     assert "noise" not in done.stderr

@@ -45,7 +45,7 @@ def caused_by_assertion():
 @pytest.mark.parametrize("is_host", [False, True])
 def test_each_tolerated_error_is_logged_once_with_its_time(place, is_killed, is_host):
     main = partial(app, place, ConnectionResetError(), KeyError(), ExceptionGroup("", [KeyError(), BrokenPipeError()]))
-    with World(1, isolated=is_host) as world:
+    with World(1) as world:
         world.tolerate(ConnectionError)
         world.tolerate(KeyError)
         machine = world.host("app", main) if is_host else world.spawn(names=["app"])[0]
@@ -102,8 +102,7 @@ def test_an_error_that_the_app_awaits_later_is_not_logged():
     assert world.logged == []
 
 
-@pytest.mark.parametrize("isolated", [False, True])
-def test_the_hook_of_the_app_runs_in_the_failed_thread_of_each_world(isolated):
+def test_the_hook_of_the_app_runs_in_the_failed_thread_of_each_world():
     seen = []
 
     def hook(failure):
@@ -114,7 +113,7 @@ def test_the_hook_of_the_app_runs_in_the_failed_thread_of_each_world(isolated):
         STARTS["thread"](KeyError())
 
     for seed in range(2):
-        with World(seed, isolated=isolated) as world:
+        with World(seed) as world:
             world.tolerate(KeyError)
             world.host("app", main)
             world.run_for(5)

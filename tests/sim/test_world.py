@@ -10,12 +10,14 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
 from gossamer.sim.base.errors import Gone
 from gossamer.sim.base.plan import Broke, Plan
 from gossamer.sim.node import SimNode
+from gossamer.sim.scenario import scenario
 from gossamer.sim.world import NeverFired, NodeFailed, NotReached, World
 from gossamer.transport.base import SECOND, DialFault
 from tests.sim.toy import Toy, pair
@@ -395,3 +397,19 @@ def test_an_idle_fault_fails_a_replay_only_if_that_was_the_recorded_failure() ->
     assert "never fired" in replay("AssertionError").warnings[0]
     with pytest.raises(NeverFired):
         replay("NeverFired")
+
+
+@pytest.mark.parametrize("option", ["isolated", "disks"])
+def test_isolation_can_be_asked_for_but_not_turned_off(option):
+    World(**{option: True}).close()
+    scenario(**{option: True})
+    for make in (World, scenario):
+        with pytest.raises(ValueError, match=rf"{option}=False was removed in 0.9.*host\.path"):
+            make(**{option: False})
+
+
+def test_a_mock_that_ends_before_its_world_is_not_put_back():
+    real = logging.Logger.isEnabledFor
+    with World() as world, mock.patch.object(logging.Logger, "isEnabledFor", return_value=False):
+        world.host("a")
+    assert logging.Logger.isEnabledFor is real

@@ -298,14 +298,13 @@ def main():
 """
 
 
-@pytest.mark.parametrize("isolated", [False, True])
-def test_an_app_runs_in_the_simulator_and_repeats_its_trace(isolated, tmp_path, monkeypatch):
+def test_an_app_runs_in_the_simulator_and_repeats_its_trace(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
     (tmp_path / "starts_app.py").write_text(APP)
 
     def run():
-        with World(seed=1, isolated=isolated) as world:
+        with World(seed=1) as world:
             hosts = [world.host(name, "starts_app:main") for name in ("ann", "bob")]
             world.run_for(5)
             hosts[0].crash(disk="kept")

@@ -1,4 +1,4 @@
-"""Without `disks=True`, drawn crashes must still find a transfer that takes two commits of SQLite."""
+"""Drawn crashes must find a transfer that takes two commits of SQLite."""
 
 import asyncio
 import sqlite3
@@ -17,11 +17,11 @@ def loses_money(seed: int) -> bool:
             await asyncio.sleep(0.5)
 
     with World(seed=seed) as world:
-        world.host("bank", main)
+        bank = world.host("bank", main)
         world.run_for(1)
         Nemesis(world, draw_plan(world, 5, ["kill"])).run(5)
-    with closing(sqlite3.connect(f"{seed}.db")) as database:
-        return database.execute("SELECT sum(amount) FROM entry").fetchone() != (0,)
+        with closing(sqlite3.connect(bank.path(f"{seed}.db"))) as database:
+            return database.execute("SELECT sum(amount) FROM entry").fetchone() != (0,)
 
 
 assert any(map(loses_money, range(60)))

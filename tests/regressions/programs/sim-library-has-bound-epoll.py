@@ -22,8 +22,8 @@ def main():
         ready.extend(poller.poll(1))
 
 
-for isolated in (False, True):
-    with World(seed=1, isolated=isolated) as world:
+for seed in range(2):
+    with World(seed) as world:
         world.host("app", main)
         world.run_for(2)
     assert library.Poller is select.epoll

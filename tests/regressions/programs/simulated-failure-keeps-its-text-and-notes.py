@@ -1,4 +1,4 @@
-"""The failure of an isolated world keeps its text, the seed in its first note, and the replay command in its last."""
+"""The failure of a world keeps its text, the seed in its first note, and the replay command in its last."""
 
 import time
 

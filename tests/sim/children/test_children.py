@@ -5,6 +5,7 @@ import io
 import multiprocessing
 import os
 import signal
+import subprocess
 import sys
 import textwrap
 import time
@@ -120,9 +121,12 @@ def test_what_would_escape_is_refused_with_a_remedy(source, remedy):
 
 
 @pytest.mark.parametrize("start", ["subprocess.run([sys.executable])", "multiprocessing.get_context('spawn').Pool(1)"])
-def test_a_child_needs_an_isolated_world(start):
-    with pytest.raises(NodeFailed, match=r"NotSimulated.*isolated=True"), World() as world:
-        host_of(world, start)
+def test_a_child_needs_a_host(start):
+    async def main():
+        exec(start, {"multiprocessing": multiprocessing, "subprocess": subprocess, "sys": sys})
+
+    with pytest.raises(NodeFailed, match=r"NotSimulated.*[oO]n a host"), World() as world:
+        world.start_in(world.spawn()[0], main())
         world.run_for(1)
 
 
@@ -141,8 +145,7 @@ def test_a_loop_that_polls_a_child_lets_it_run():
     assert world.named("app").exit_code == 0
 
 
-@pytest.mark.parametrize("is_isolated", [True, False])
-def test_a_killed_program_leaves_nothing_in_the_real_dev_shm(is_isolated):
+def test_a_killed_program_leaves_nothing_in_the_real_dev_shm():
     held = []
 
     def hold():
@@ -153,7 +156,7 @@ def test_a_killed_program_leaves_nothing_in_the_real_dev_shm(is_isolated):
         return {line for line in Path("/proc/self/maps").read_text().splitlines() if "/dev/shm/" in line}
 
     before = real_mappings()
-    with World(isolated=is_isolated) as world:
+    with World() as world:
         host = world.host("app", hold)
         world.run_for(1)
         host.kill()
@@ -212,14 +215,13 @@ def test_the_pipe_of_a_shared_library_outlasts_its_process_and_its_world(create,
     assert echoes == [b"x"] * 4
 
 
-@pytest.mark.parametrize("isolated", [False, True])
-def test_the_test_opens_the_shared_memory_of_a_host(isolated):
+def test_the_test_opens_the_shared_memory_of_a_host():
     def main():
         memory = SharedMemory("of-a-host", create=True, size=1)
         memory.buf[0] = 7
         memory.close()
 
-    with World(isolated=isolated) as world:
+    with World() as world:
         world.host("app", main)
         world.run_for(1)
         memory = SharedMemory("of-a-host")
@@ -228,8 +230,7 @@ def test_the_test_opens_the_shared_memory_of_a_host(isolated):
         memory.unlink()
 
 
-@pytest.mark.parametrize("isolated", [False, True])
-def test_the_test_reads_and_unlinks_shared_memory_after_its_world(isolated):
+def test_the_test_reads_and_unlinks_shared_memory_after_its_world():
     def main():
         memory = SharedMemory("of-a-host", create=True, size=1)
         memory.buf[0] = seed
@@ -237,7 +238,7 @@ def test_the_test_reads_and_unlinks_shared_memory_after_its_world(isolated):
 
     open_descriptors = []
     for seed in range(4):  # no world sees what an earlier one has left, and only the last one's is kept
-        with World(seed=seed, isolated=isolated) as world:
+        with World(seed=seed) as world:
             world.host("app", main)
             world.run_for(1)
         open_descriptors.append(len([*Path("/proc/self/fd").iterdir()]))

@@ -68,17 +68,16 @@ REFUSED = [
     ("gevent", "from gevent import monkey; monkey.patch_all()", "threads"),
     ("uvloop", "import asyncio, uvloop; uvloop.Loop().run_until_complete(asyncio.sleep(0))", "uvloop.run"),
 ]
-IN_BOTH_KINDS_OF_WORLD = """
+ON_A_HOST = """
 import sys
 from gossamer.sim import NodeFailed, World
 
-for isolated in (True, False):
-    try:
-        with World(isolated=isolated) as world:
-            world.host("app", sys.argv[1], args=sys.argv[2:], restart=True)
-            world.run_for(1)
-    except NodeFailed as error:
-        print("refused:", repr(error.__cause__), file=sys.__stdout__)
+try:
+    with World() as world:
+        world.host("app", sys.argv[1], args=sys.argv[2:], restart=True)
+        world.run_for(1)
+except NodeFailed as error:
+    print("refused:", repr(error.__cause__), file=sys.__stdout__)
 print(world.warnings, file=sys.__stdout__)
 """
 
@@ -89,9 +88,9 @@ def test_what_cannot_be_simulated_is_refused_at_once_with_a_remedy(package, prog
     need(package)
     is_script = isinstance(program, str)
     (tmp_path / "app.py").write_text(program if is_script else "")
-    command = [sys.executable, "-c", IN_BOTH_KINDS_OF_WORLD, *(["app.py"] if is_script else program)]
+    command = [sys.executable, "-c", ON_A_HOST, *(["app.py"] if is_script else program)]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
-    assert len(re.findall(f"refused: NotSimulated.*{remedy}", done.stdout)) == 2, done.stdout + done.stderr
+    assert len(re.findall(f"refused: NotSimulated.*{remedy}", done.stdout)) == 1, done.stdout + done.stderr
 
 
 @pytest.mark.slow
@@ -103,13 +102,12 @@ def test_what_cannot_be_simulated_is_refused_at_once_with_a_remedy(package, prog
         ("twisted", "from twisted.internet import reactor; reactor.callLater(0.1, reactor.stop); reactor.run()"),
     ],
 )
-def test_what_needs_a_whole_process_is_refused_only_without_isolation(package, program, tmp_path):
+def test_what_needs_a_whole_process_runs_on_a_host(package, program, tmp_path):
     need(package)
     is_script = isinstance(program, str)
     (tmp_path / "app.py").write_text(program if is_script else "")
-    command = [sys.executable, "-c", IN_BOTH_KINDS_OF_WORLD, *(["app.py"] if is_script else program)]
-    refusals = re.findall("refused: .*", subprocess.check_output(command, cwd=tmp_path, text=True))
-    assert len(refusals) == 1 and "isolated=True" in refusals[0]
+    command = [sys.executable, "-c", ON_A_HOST, *(["app.py"] if is_script else program)]
+    assert "refused: " not in subprocess.check_output(command, cwd=tmp_path, text=True)
 
 
 def test_psutil_sees_the_processes_of_its_host(tmp_path, monkeypatch):
@@ -155,11 +153,10 @@ import asyncio
 from uvloop import new_event_loop, run
 from gossamer.sim import World
 
-for isolated in (True, False):
-    with World(isolated=isolated) as world:
-        first = world.host("first", lambda: new_event_loop().run_until_complete(asyncio.sleep(3600)))
-        second = world.host("second", lambda: run(asyncio.sleep(3600)))
-        world.run_until(lambda: first.exit_code == second.exit_code == 0, within=3700)
+with World() as world:
+    first = world.host("first", lambda: new_event_loop().run_until_complete(asyncio.sleep(3600)))
+    second = world.host("second", lambda: run(asyncio.sleep(3600)))
+    world.run_until(lambda: first.exit_code == second.exit_code == 0, within=3700)
 assert type(new_event_loop()).__module__ == "uvloop"
 assert run(asyncio.sleep(0, "real")) == "real"
 """

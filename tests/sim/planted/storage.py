@@ -21,8 +21,6 @@ from urllib.request import ProxyHandler, build_opener
 from gossamer.sim import World
 from tests.sim.planted.support import PORT, Check, are_unique, call, order_with_retries, planted, repeat, serve
 
-with_disks = partial(planted)
-
 
 def sync_folder(folder: str = ".") -> None:
     descriptor = os.open(folder, os.O_RDONLY)
@@ -68,7 +66,7 @@ def database(*statements: str) -> sqlite3.Connection:
     return connection
 
 
-@with_disks
+@planted
 def settings_rewritten_in_place(world: World, fixed: bool) -> Check:
     """A service opens its settings with "w", so a crash leaves an empty file."""
     damaged: list[str] = []
@@ -92,7 +90,7 @@ def settings_rewritten_in_place(world: World, fixed: bool) -> Check:
     return lambda: not damaged
 
 
-@with_disks
+@planted
 def rename_before_the_sync(world: World, fixed: bool) -> Check:
     """A checkpoint is renamed into place before its content is synced."""
     damaged: list[str] = []
@@ -108,7 +106,7 @@ def rename_before_the_sync(world: World, fixed: bool) -> Check:
     return lambda: not damaged
 
 
-@with_disks
+@planted
 def folder_not_synced(world: World, fixed: bool) -> Check:
     """A counter is replaced atomically, but its folder is not synced, so a number is given out twice."""
     numbers: list[int] = []
@@ -126,7 +124,7 @@ def folder_not_synced(world: World, fixed: bool) -> Check:
     return lambda: are_unique(numbers)
 
 
-@with_disks
+@planted
 def torn_line_kept(world: World, fixed: bool) -> Check:
     """A journal skips a torn last line but leaves it there, so the next entry is glued to it."""
     acknowledged: set[str] = set()
@@ -150,7 +148,7 @@ def torn_line_kept(world: World, fixed: bool) -> Check:
     return lambda: not lost and acknowledged <= {*load(str(journal.path("journal"))).splitlines()}
 
 
-@with_disks
+@planted
 def log_removed_before_the_snapshot(world: World, fixed: bool) -> Check:
     """A compaction, at every third entry, removes the log first."""
     acknowledged: set[str] = set()
@@ -176,7 +174,7 @@ def log_removed_before_the_snapshot(world: World, fixed: bool) -> Check:
     return lambda: not lost
 
 
-@with_disks
+@planted
 def row_before_its_file(world: World, fixed: bool) -> Check:
     """An upload is moved into its folder without a sync, and its row in SQLite outlives it."""
     missing: list[str] = []
@@ -204,7 +202,7 @@ def row_before_its_file(world: World, fixed: bool) -> Check:
     return lambda: not missing
 
 
-@with_disks
+@planted
 def autocommit_in_a_thread(world: World, fixed: bool) -> Check:
     """A threaded HTTP server stores an order and takes it from the stock in two statements, without a transaction."""
 
@@ -236,7 +234,7 @@ def autocommit_in_a_thread(world: World, fixed: bool) -> Check:
     return adds_up
 
 
-@with_disks
+@planted
 def key_in_a_later_commit(world: World, fixed: bool) -> Check:
     """A bank records the idempotency key after it has committed the payment, so a retry pays again."""
 
@@ -263,7 +261,7 @@ def key_in_a_later_commit(world: World, fixed: bool) -> Check:
     return has_paid_once
 
 
-@with_disks
+@planted
 def outbox_cleared_before_the_send(world: World, fixed: bool) -> Check:
     """A relay deletes a row of its outbox before the receiver has confirmed the mail."""
     queued: set[str] = set()
@@ -301,7 +299,7 @@ def outbox_cleared_before_the_send(world: World, fixed: bool) -> Check:
     return has_lost_none
 
 
-@with_disks
+@planted
 def cache_filled_after_its_invalidation(world: World, fixed: bool) -> Check:
     """A web server caches the answer of its database, although an update has overtaken that answer."""
     stale: list[int] = []
@@ -338,7 +336,7 @@ def cache_filled_after_its_invalidation(world: World, fixed: bool) -> Check:
     return lambda: not stale
 
 
-@with_disks
+@planted
 def lease_without_fencing(world: World, fixed: bool) -> Check:
     """A worker with a lease of 15 s reads a total and writes it back, and the server does not check its token."""
     totals: list[int] = []
@@ -374,7 +372,7 @@ def lease_without_fencing(world: World, fixed: bool) -> Check:
     return lambda: are_unique(totals)
 
 
-@with_disks
+@planted
 def lease_only_in_memory(world: World, fixed: bool) -> Check:
     """A lock server keeps its lease in memory, so after a restart it grants one that another worker still holds."""
     granted: list[float] = []
