@@ -1,4 +1,4 @@
-"""The simulated file system of a host in ``World(disks=True)``, which loses unsynced changes in a power cut."""
+"""The simulated file system of a host, which loses unsynced changes in a power cut."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from gossamer.sim.machine.storage import Fate
 class FileSystem:
     """Combines ``folder``, which has the files, and ``cache``, which knows the changes that are not synced."""
 
-    def __init__(self, loop: SimLoop, folder: Folder, rng: Random, *, writes_back: bool) -> None:
+    def __init__(self, loop: SimLoop, folder: Folder, rng: Random) -> None:
         self._loop = loop
         self.folder = folder
-        self.cache = PageCache(self.folder, rng, lambda: loop.now, writes_back=writes_back)
+        self.cache = PageCache(self.folder, rng, lambda: loop.now)
         self._used: set[str] = set()  # the real paths that were used since the last ``restamp``
         self._used_ns = 0  # the machine's time of that use
 

@@ -57,9 +57,8 @@ class PageCache:
     All paths are real ones, as ``Folder.locate`` returns them. Call its methods inside ``SimLoop.outside``.
     """
 
-    def __init__(self, folder: Folder, rng: Random, now: Callable[[], int], *, writes_back: bool) -> None:
+    def __init__(self, folder: Folder, rng: Random, now: Callable[[], int]) -> None:
         self._now = now
-        self._writes_back = writes_back
         self._folder = folder
         self._rng = rng
         self.is_used = False  # whether the host has ever opened a file or a database for writing
@@ -88,7 +87,7 @@ class PageCache:
             inode.dirty_since = self._now()
 
     def _is_written_back(self, changed_at: int | None) -> bool:
-        return self._writes_back and changed_at is not None and self._now() - changed_at >= WRITE_BACK_NS
+        return changed_at is not None and self._now() - changed_at >= WRITE_BACK_NS
 
     def created(self, real: str) -> None:
         """Record the creation of a file, or of a hard link."""

@@ -34,5 +34,5 @@ def describe_write(machine: str, path: str) -> str:
     """Return the warning for the first write to a real file."""
     return (
         f"not simulated: files, a write to {path} by {machine}. All machines and runs share that file, and it loses no "
-        "flushed data. With World(disks=True), each host has its own files below the working directory"
+        "flushed data. Each host has its own files below the working directory"
     )

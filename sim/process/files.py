@@ -1,8 +1,7 @@
 """Simulates opening, writing, syncing and locking files. A process waits for a lock or a slow disk in virtual time.
 
-Each function with ``@stand_in`` replaces one of Python's (``stand_ins.py``). The I/O itself is real. In
-``World(disks=True)`` it goes to the host's own folder, and is recorded in its ``PageCache``, so that a power cut can
-lose what was not synced.
+Each function with ``@stand_in`` replaces one of Python's (``stand_ins.py``). The I/O itself is real. It goes to the
+host's own folder, and is recorded in its ``PageCache``, so that a power cut can lose what was not synced.
 """
 
 from __future__ import annotations
