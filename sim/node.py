@@ -11,6 +11,7 @@ from gossamer.mesh.base.simulated_process import SIMULATED, WORLD_SECRET
 from gossamer.sim.base.faults import Fault, Overrides
 from gossamer.sim.base.occurrence import OWNER
 from gossamer.sim.base.seed import Source, chance, exponential
+from gossamer.sim.base.sharing import Shared
 from gossamer.sim.loop.loop import SimLoop
 from gossamer.sim.machine.ambient import Ambient
 from gossamer.sim.machine.env import OwnEnv, SimEnv, settle_disk
@@ -69,6 +70,7 @@ class WorldServices(Protocol):
     """The members of ``World`` that its nodes and hosts use."""
 
     _ambient: Ambient
+    _shared: Shared
     network: Network
     scheduler: Scheduler
     source: Source

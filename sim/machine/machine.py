@@ -17,6 +17,7 @@ from weakref import WeakKeyDictionary
 from gossamer.mesh.base.simulated_process import SIMULATED
 from gossamer.sim.base.occurrence import OWNER, Occurrence
 from gossamer.sim.base.seed import Seed, Source
+from gossamer.sim.base.sharing import Shared
 from gossamer.sim.loop.clock import Readings, WallClock
 from gossamer.sim.loop.loop import SimLoop
 from gossamer.sim.machine.file_system import FileSystem
@@ -57,7 +58,7 @@ class ListeningPort:
 class Machine:
     """A computer. ``address`` is its only interface besides loopback.
 
-    Internal: ``booted``, ``processes``.
+    Internal: ``booted``, ``processes``, ``shared``.
     """
 
     __slots__ = (
@@ -76,6 +77,7 @@ class Machine:
         "processes",
         "readings",
         "seed",
+        "shared",
         "slowness",
         "step",
     )  # fmt: skip
@@ -89,6 +91,7 @@ class Machine:
         self.readings = Readings()
         self.disk = Disk(seed.stream(f"disk/{name}"), trace)
         self.files: FileSystem | None = None  # of a host
+        self.shared = Shared()  # the real files and servers that it may use
         self.powered = True
         self.epoch = 0  # processes started so far
         self.process: Process | None = None  # the current one of its first program, or the last
