@@ -5,14 +5,17 @@ from __future__ import annotations
 import _thread
 import asyncio
 import ctypes
+import os
+import pickle
 import threading
 import time
 from collections.abc import Callable
-from concurrent.futures import Executor, Future, ThreadPoolExecutor
+from concurrent.futures import Executor, Future, ProcessPoolExecutor, ThreadPoolExecutor
+from functools import partial
 from typing import Any, TypeVar
 from weakref import WeakSet, ref
 
-from gossamer.mesh.core.function_threads import KilledOnCancel
+from gossamer.mesh.core.function_threads import KilledOnCancel, _Threads
 from gossamer.sim.process.scheduler import MainThread, OsThread, Scheduler
 from gossamer.sim.process.stand_ins import STAND_INS, Function, host_stand_in, is_on_host, stand_in
 from gossamer.sim.process.unwinding import WorldEnded
@@ -243,10 +246,12 @@ _DEFAULT_POOL = ThreadPoolExecutor(POOL_SIZE, "asyncio")  # only its copies ever
 def run_in_executor(
     loop: asyncio.AbstractEventLoop, executor: Executor | None, work: Callable[..., T], *args: Any
 ) -> asyncio.Future[T]:
-    """``loop.run_in_executor``. The work of a pool of processes, or of any other executor, gets a thread."""
+    """``loop.run_in_executor``. The executors of a node get a simulated thread for each job."""
     if executor is None:
         executor = _DEFAULT_POOL
-    if isinstance(executor, ThreadPoolExecutor):
+    if isinstance(executor, ProcessPoolExecutor) and not _can_start_children():
+        work = partial(_call_with_copies, work)
+    elif not isinstance(executor, KilledOnCancel | _Threads):
         return asyncio.wrap_future(executor.submit(work, *args), loop=loop)
     result: Future[T] = Future()
 
@@ -264,6 +269,18 @@ def run_in_executor(
     waited = asyncio.wrap_future(result, loop=loop)
     threading.Thread(target=run, daemon=True).start()
     return waited
+
+
+def _can_start_children() -> bool:
+    scheduler = Scheduler.here()
+    return os.name == "posix" and scheduler is not None and is_on_host(scheduler)
+
+
+def _call_with_copies(work: Callable[..., T], *args: Any) -> T:
+    """Stand in for the child of a pool, which gets its work and returns its result through ``pickle``."""
+    work, args = pickle.loads(pickle.dumps((work, args)))
+    value: T = pickle.loads(pickle.dumps(work(*args)))
+    return value
 
 
 def _halt_on_cancel(waited: asyncio.Future[Any]) -> None:

@@ -1,4 +1,4 @@
-"""Threads use the queues and locks of `multiprocessing`, and `run_in_executor` still takes a closure."""
+"""Threads use the queues and locks of `multiprocessing`."""
 
 import asyncio
 import concurrent.futures
@@ -10,7 +10,7 @@ from gossamer.sim import World
 
 def program():
     async def in_a_pool():
-        return await asyncio.get_running_loop().run_in_executor(concurrent.futures.ProcessPoolExecutor(), lambda: 2)
+        return await asyncio.get_running_loop().run_in_executor(concurrent.futures.ProcessPoolExecutor(), abs, -2)
 
     queue = multiprocessing.Queue()
     lock = multiprocessing.Lock()

@@ -1,14 +1,18 @@
 """What the simulator decides about children: when they end, what fails a run, and what is refused."""
 
 import _multiprocessing
+import asyncio
 import io
 import multiprocessing
 import os
+import pickle
 import signal
 import subprocess
 import sys
 import textwrap
 import time
+from concurrent.futures import Executor, ProcessPoolExecutor
+from concurrent.futures.process import BrokenProcessPool
 from contextlib import redirect_stdout
 from multiprocessing.shared_memory import SharedMemory
 from pathlib import Path
@@ -335,3 +339,39 @@ def test_a_real_semaphore_of_the_test_wakes_a_waiter_with_a_copy():
         assert host.exit_code is None
         lock.release()
         world.run_until(lambda: host.exit_code == 0, within=1)
+
+
+async def in_a_pool(work, *args):
+    with ProcessPoolExecutor(1) as pool:
+        return await asyncio.get_running_loop().run_in_executor(pool, work, *args)
+
+
+def test_run_in_executor_uses_the_children_of_a_pool():
+    with World() as world:
+        host = world.host("app")
+        assert world.run_in(host, in_a_pool(os.getppid)) == host.process.pid
+        with pytest.raises(BrokenProcessPool):
+            world.run_in(host, in_a_pool(os._exit, 1))
+
+
+@pytest.mark.parametrize("is_host", [True, False])
+def test_a_pool_of_processes_pickles_its_work(is_host):
+    numbers = [1, 2]
+    with World() as world:
+        machine = world.host("app") if is_host else world.spawn()[0]
+        assert world.run_in(machine, in_a_pool(list.pop, numbers)) == 2
+        assert numbers == [1, 2]
+        with pytest.raises((AttributeError, pickle.PicklingError), match="local object"):
+            world.run_in(machine, in_a_pool(lambda: 1))
+
+
+def test_run_in_executor_submits_to_an_executor_of_the_app():
+    class Refusing(Executor):
+        def submit(self, *_):
+            raise RuntimeError("the queue is full")
+
+    async def main():
+        await asyncio.get_running_loop().run_in_executor(Refusing(), int)
+
+    with World() as world, pytest.raises(RuntimeError, match="the queue is full"):
+        world.run_in(world.host("app"), main())
