@@ -16,8 +16,8 @@ JOB_COUNT = 8
 
 
 def quiet_redis() -> Redis:
-    """Redis with one timer tick a second instead of ten, which makes a seed cheaper."""
-    return Redis(settings={"hz": 1})
+    """A durable Redis. One timer tick a second instead of ten makes a seed cheaper."""
+    return Redis(settings={"appendonly": "yes", "hz": 1})
 
 
 class Jobs:

@@ -43,6 +43,6 @@ async def publish(layer: RedisPubSubChannelLayer, sent: list) -> None:
 def test_channels_redis(world: World) -> None:
     """A consumer misses no message without a notification, and receives again after the faults."""
     received = []
-    world.host("queue", Redis())
+    world.host("queue", Redis(settings={"appendonly": "yes"}))
     world.host("app", lambda: chat(received), restart=True)
     check_recovery(world, received)

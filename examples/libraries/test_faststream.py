@@ -31,6 +31,6 @@ async def chat(received: list) -> None:
 def test_faststream(world: World) -> None:
     """After the faults, the handler is called again."""
     received = []
-    world.host("queue", Redis())
+    world.host("queue", Redis(settings={"appendonly": "yes"}))
     world.host("app", lambda: chat(received), restart=True)
     check_recovery(world, received)

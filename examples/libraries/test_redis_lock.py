@@ -22,7 +22,7 @@ def hold() -> None:
 @scenario
 def test_redis_lock(world: World) -> None:
     """The lock outlasts network faults that end 12 s before it would expire."""
-    server = Redis()
+    server = Redis(settings={"appendonly": "yes"})
     world.tolerate(redis.RedisError)
     world.host("db", server)
     world.host("app", hold)

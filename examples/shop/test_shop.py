@@ -41,7 +41,7 @@ async def customer(confirmed: list[str]) -> None:
 def test_shop(world: World) -> None:
     """Every confirmed order is shipped."""
     postgres = Postgres(setup=(HERE / "schema.sql").read_text())
-    queue = Redis()
+    queue = Redis(settings={"appendonly": "yes"})
     confirmed: list[str] = []
     world.host("customer", lambda: customer(confirmed))
     world.host("api", HERE / "api.py", environ=ENVIRON, restart=True)

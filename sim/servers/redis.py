@@ -16,9 +16,7 @@ from gossamer.sim.servers.server import Exchange, Server
 from gossamer.sim.servers.services import ServerServices
 
 _DEFAULTS = {
-    "save": "",
-    "appendonly": "yes",
-    "appendfsync": "no",  # the real machine keeps running, so the file is complete without it
+    "appendfsync": "no",  # the real machine keeps running, so an append-only file is complete without it
     "auto-aof-rewrite-percentage": "0",
     "jemalloc-bg-thread": "no",  # that thread would wait by the real clock
 }
@@ -29,8 +27,8 @@ class Redis(Server):
 
         world.host("cache", Redis())  # redis://cache:6379
 
-    It is empty in each world, and an append-only file keeps its data across crashes. ``settings`` are those of
-    ``redis.conf``, such as ``{"appendonly": "no"}``.
+    It is empty in each world. ``settings`` are those of ``redis.conf``. With Redis' defaults, a kill loses all writes
+    since the last snapshot: pass ``{"appendonly": "yes"}`` if your production server has that.
     """
 
     _KILL_WITH = "SIGKILL"

@@ -30,7 +30,7 @@ async def worker(early):
 @scenario
 def workload(world):
     early = []
-    world.host("redis", Redis())
+    world.host("redis", Redis(settings={"appendonly": "yes"}))
     for name in ("one", "other"):
         world.host(name, lambda: worker(early))
     under_faults(world)

@@ -27,6 +27,6 @@ async def app():
 
 @scenario
 def workload(world):
-    world.host("redis", Redis())
+    world.host("redis", Redis(settings={"appendonly": "yes"}))
     world.host("app", app)
     under_faults(world)

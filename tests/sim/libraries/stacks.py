@@ -32,7 +32,7 @@ def served(command, client="browser.py", *, restart=False):
 
 def on_redis(command, world):
     main, *args = command.split()
-    world.host("redis", sim.Redis())
+    world.host("redis", sim.Redis(settings={"appendonly": "yes"}))
     world.host("worker", main, args=args, restart=True)
     world.host("client", "app:produce", restart=True)
 

@@ -67,7 +67,7 @@ def add_postgres(world, setup):
 
 
 def add_redis(world):
-    world.host("cache", cache := Redis())
+    world.host("cache", cache := Redis(settings={"appendonly": "yes"}))
     return cache
 
 

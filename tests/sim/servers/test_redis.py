@@ -71,9 +71,23 @@ def test_the_append_only_file_survives_until_a_wipe(end, is_durable):
         getattr(host, end)()
         assert host.exit_code == (0 if end == "stop" else None)
         host.restart()
-        assert cache.query("LRANGE", "jobs", 0, -1) == (["é", b"\xff"] if is_durable else [])
+        assert cache.query("LRANGE", "jobs", 0, -1) == (["é", b"\xff"] if is_durable or end == "stop" else [])
         host.crash("wiped").remove()
         assert cache.query("DBSIZE") == 0
+
+
+@pytest.mark.parametrize(("keys", "seconds", "kept"), [(1, 3000, 0), (1, 4000, 1), (100, 250, 0), (100, 350, 100)])
+def test_by_default_a_kill_loses_the_writes_since_the_last_snapshot(keys, seconds, kept):
+    """The times are those of ``save 3600 1 300 100`` in redis.conf."""
+    cache = Redis()
+    with World() as world:
+        host = world.host("cache", cache)
+        for key in range(keys):
+            cache.query("SET", key, "value")
+        world.run_for(seconds)
+        cache.query("SET", "late", "value")
+        host.kill().remove()
+        assert cache.query("DBSIZE") == kept
 
 
 def test_mistakes_are_explained():
