@@ -1,5 +1,7 @@
 """The command line: ``gossamer``, or ``python -m gossamer``."""
 
+import os
+import sys
 from importlib import import_module
 
 from gossamer.mesh.cli import __main__ as cli
@@ -14,8 +16,31 @@ def add_bench() -> None:
     gossamer.list_in("Tools", "bench", before="completion")
 
 
+def fix_hash_seed() -> None:
+    """Start this command again with a fixed hash seed, unless one is set, so that sets have one order in all runs."""
+    command = [sys.executable, *sys.orig_argv[1:]]
+    environ = dict(os.environ)
+    if sys.flags.ignore_environment:
+        # With -E, which the scripts of pipx have, Python would ignore the hash seed too. So leave out only the others.
+        command = [sys.executable, "-sPm" if sys.flags.no_user_site else "-Pm", "gossamer", *sys.argv[1:]]
+        environ = {name: value for name, value in environ.items() if not name.startswith("PYTHON")}
+    elif environ.get("PYTHONHASHSEED"):
+        return
+    environ["PYTHONHASHSEED"] = os.environ.get("PYTHONHASHSEED") or "0"
+    if os.name == "posix":
+        os.execve(sys.executable, command, environ)
+    # On Windows, ``execve`` would return to the shell at once, and lose the exit code.
+    import signal
+    import subprocess
+
+    signal.signal(signal.SIGINT, lambda *_: None)  # the child gets Ctrl-C too, and decides
+    sys.exit(subprocess.call(command, env=environ))
+
+
 def main() -> None:
     """The entry point of the installed package."""
+    if sys.argv[1:2] == ["sim"]:
+        fix_hash_seed()
     cli.main(add_bench)
 
 

@@ -1,4 +1,4 @@
-"""Checks that a seed gives the same run in two processes that differ in hash seed, allocator and environment.
+"""Checks that a seed gives the same run in two processes that differ in allocator and environment.
 
 The second process runs another seed first, which also exposes state that a run leaves in the globals of a module. The
 first event that differs is reported with the source lines that caused it. The nondeterminism is there or just before.
@@ -11,19 +11,17 @@ import os
 import subprocess
 import sys
 import tempfile
-from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from gossamer.sim.base import hash_seed
 from gossamer.sim.base.errors import NotSimulated, SimError
 from gossamer.sim.scenario import find
 
-ENVIRONMENTS: tuple[dict[str, str], ...] = (
-    {"PYTHONHASHSEED": "1", "PYTHONMALLOC": "pymalloc"},
-    {"PYTHONHASHSEED": "4242", "PYTHONMALLOC": "malloc", "GOSSAMER_PADDING": "x" * 3001},
-)
-HASH_ADVICE = "if a library iterates over a set of strings, set PYTHONHASHSEED=0 for `gossamer sim` and pytest"
+FIRST_ENVIRONMENT = {"PYTHONMALLOC": "pymalloc", hash_seed.VARIABLE: str(hash_seed.FOR_CHILDREN)}
+SECOND_ENVIRONMENT = {**FIRST_ENVIRONMENT, "PYTHONMALLOC": "malloc", "GOSSAMER_PADDING": "x" * 3001}
+OTHER_HASH_SEED = {**FIRST_ENVIRONMENT, hash_seed.VARIABLE: str(hash_seed.FOR_CHILDREN ^ 1)}
 TIMEOUT_S = 600.0
 CONTEXT_LINES = 3  # lines shown before the first difference
 PROGRAM = "import sys; from gossamer.sim.tools.determinism import main; main(*sys.argv[1:])"
@@ -31,12 +29,16 @@ PROGRAM = "import sys; from gossamer.sim.tools.determinism import main; main(*sy
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """The result of ``check``. ``difference`` shows the first event that differs, and is empty if none does."""
+    """The result of ``check``. ``difference`` shows the first event that differs, and is empty if none does.
+
+    If none does, ``by_hash_seed`` shows the same for a third process, which has another hash seed.
+    """
 
     seed: int
     trace_hash: str
     events: int
     difference: str
+    by_hash_seed: str = ""
 
     @property
     def equal(self) -> bool:
@@ -85,32 +87,28 @@ def _leaves_the_world(error: BaseException | None) -> bool:
 def check(name: str, seed: int) -> Comparison:
     """Run ``seed`` of the scenario ``name`` in two different processes, and compare the traces event by event."""
     find(name)
-    return _compare(name, seed, ENVIRONMENTS)
-
-
-def _compare(name: str, seed: int, environments: Sequence[dict[str, str]]) -> Comparison:
     with tempfile.TemporaryDirectory() as folder:
-        one = _run_in_subprocess(name, seed, Path(folder) / "trace0", environments[0], earlier="")
-        other = _run_in_subprocess(name, seed, Path(folder) / "trace1", environments[1], earlier=str(seed ^ 1))
-    return Comparison(seed, one["hash"], len(one["lines"]), _difference(one, other))
+        one = _run_in_subprocess(name, seed, Path(folder) / "trace0", FIRST_ENVIRONMENT, earlier="")
+        other = _run_in_subprocess(name, seed, Path(folder) / "trace1", SECOND_ENVIRONMENT, earlier=str(seed ^ 1))
+        if difference := _difference(one, other):
+            return Comparison(seed, one["hash"], len(one["lines"]), difference)
+        third = _run_in_subprocess(name, seed, Path(folder) / "trace2", OTHER_HASH_SEED, earlier="")
+    return Comparison(seed, one["hash"], len(one["lines"]), "", _difference(one, third))
 
 
 def difference_to(name: str, seed: int, trace_hash: str) -> str:
     """Check a seed that has just run in this process. Return the difference, or "" if there is none.
 
-    This needs only one more run if the hashes agree. A fixed ``PYTHONHASHSEED`` is kept, since the user cannot change
-    the libraries that depend on it.
+    This needs only one more run if the hashes agree.
     """
-    hash_seed = os.environ.get("PYTHONHASHSEED") or "random"
-    kept = {} if hash_seed == "random" else {"PYTHONHASHSEED": hash_seed}
-    environments = [environment | kept for environment in ENVIRONMENTS]
     with tempfile.TemporaryDirectory() as folder:
-        other = _run_in_subprocess(name, seed, Path(folder) / "hash", environments[1], str(seed ^ 1), "hash")
+        other = _run_in_subprocess(name, seed, Path(folder) / "hash", SECOND_ENVIRONMENT, str(seed ^ 1), "hash")
     if other["hash"] == trace_hash:
         return ""
-    difference = _compare(name, seed, environments).difference
-    difference = difference or "the runs differ only through state left in this process by earlier seeds"
-    return difference if kept else f"{difference}\n{HASH_ADVICE}"
+    compared = check(name, seed)
+    if compared.by_hash_seed and hash_seed.CURRENT is None:
+        return ""  # no other process can have the random hash seed of this one
+    return compared.difference or "the runs differ only through state left in this process by earlier seeds"
 
 
 def _run_in_subprocess(

@@ -94,12 +94,13 @@ LEAKS = ("set-order", "identity-order", "key", "subprocess", "module-global")
 def test_a_leak_is_found_at_its_first_event(leak: str) -> None:
     """Five ways not to obey a seed: each is flagged, with the file and line of what it made different."""
     compared = check(f"{Path(__file__).with_name('leaks.py')}::{leak}", 0)
-    assert not compared.equal
+    assert compared.equal == (leak == "set-order")  # the hash seed decides that order, and is the same in both runs
+    difference = compared.difference or compared.by_hash_seed
     if leak == "subprocess":
-        assert "the run escaped the simulation" in compared.difference and "a subprocess" in compared.difference
+        assert "the run escaped the simulation" in difference and "a subprocess" in difference
         return
-    assert "send n1>n2" in compared.difference and "one:" in compared.difference
-    assert re.search(r"by toy\.py:\d+ in say < leaks\.py:\d+ in \w+", compared.difference), compared.difference
+    assert "send n1>n2" in difference and "one:" in difference
+    assert re.search(r"by toy\.py:\d+ in say < leaks\.py:\d+ in \w+", difference), difference
 
 
 @scenario(nodes=1, program=Toy)
