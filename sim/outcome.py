@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from gossamer.mesh.core.diagnosis import counted
+from gossamer.sim.base import hash_seed
 from gossamer.sim.base.assertions import describe_failure
 from gossamer.sim.base.place import line_of
 from gossamer.sim.base.plan import Broke, Plan
@@ -104,4 +105,8 @@ class Outcome:
             operations=frozenset(world.operations) if world.operations else None,
             waits={**world.plan.waits, **world.stretched},
             broke=self.broke,
+            is_storm=world.plan.is_storm,
+            hash_seed=hash_seed.CURRENT,
+            preemptions=frozenset(world._preemption.places),
+            preempts_by=world.plan.preempts_by,
         )

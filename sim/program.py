@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, cast
 
 from gossamer.sim.extensions import modules_named
+from gossamer.transport.base import Env
 
 
 class Program(Protocol):
@@ -14,6 +15,13 @@ class Program(Protocol):
     async def start(self) -> object: ...
 
     async def stop(self) -> object: ...
+
+
+def mesh_node(name: str, *, env: Env, data: str | None, **options: Any) -> Any:
+    """Create the default program, which is an unmodified ``Node``."""
+    from gossamer.mesh.node import Node  # late: ``sim`` is imported by programs that have no mesh in them
+
+    return Node(name, env=env, data=data, **options)
 
 
 def _is_node(program: object) -> bool:

@@ -64,6 +64,7 @@ class Trouble:
         self._copied_faults: list[Planned] = []  # those with a place that the test itself gave to a ``Nemesis``
         self._is_edited = False  # whether line numbers and text have disagreed about the place of a fault
         self._draws = 0  # the calls of ``draw_plan`` so far
+        self._storms: set[int] = set()  # the numbers of those that were storms
         self._naming = ""  # the key for new faults, inside ``naming``
 
     def note(self, text: str, source: str = "world") -> None:
@@ -134,6 +135,8 @@ class Trouble:
         """Names the recorded faults that did not strike, if any. One with length 0 did not in the recording either."""
         faults = [*(self.plan.faults or ()), *self._copied_faults]
         expected = Counter(fault.name or fault.kind for fault in faults if fault.length or not fault.is_aimed)
+        if self.plan.preemptions and "preemption" not in self.plan.left_out:
+            expected["preemption"] = 1
         names = ", ".join(expected - Counter(fault.key.partition("#")[0] for fault in self.faults))
         return f"{names} did not strike (its line is gone, or the run did not get there)" if names else ""
 

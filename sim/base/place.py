@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import linecache
 import os
 import sys
 import sysconfig
 import traceback
 from collections.abc import Collection
 from pathlib import Path
-from types import FrameType
+from types import CodeType, FrameType
 
 from gossamer.sim.base.errors import NotSimulated, SimError
 
@@ -73,6 +74,14 @@ def line_of(error: BaseException) -> str:
         return ""
     frame, line = nearest_call(error) or calls[-1]
     return f"{Path(frame.f_code.co_filename).name}:{line} in {frame.f_code.co_name}"
+
+
+def text_of_line(code: CodeType, line: int) -> str:
+    """Return a line without its comment, and its rank among the equal lines of its function. Other edits keep both."""
+    earlier = {number for _, _, number in code.co_lines() if number and number < line}
+    lines = [linecache.getline(code.co_filename, number) for number in (*earlier, line)]
+    texts = [text.partition("#")[0].strip() for text in lines]
+    return f"{texts.count(texts[-1])} {texts[-1]}"
 
 
 def nearest_call(error: BaseException) -> tuple[FrameType, int] | None:

@@ -5,24 +5,31 @@ Otherwise a thread runs until it waits or takes a lock, so code that has forgott
 A seed must give the same run whatever the Python process has done before. So no thread is switched inside a shared
 library, whose calls depend on its caches. And each draw is a hash of the place and the time, which does not shift if
 other calls come or go. The hook is ``sys.setprofile``, since coverage.py and debuggers need ``sys.settrace``.
+
+A place is named by the text of its line. A replay switches only at the recorded places, since a switch at an added
+``print`` would take time, and so change all later draws.
 """
 
 from __future__ import annotations
 
 import bdb
 import inspect
+import linecache
 import sqlite3
 import sys
 import threading
 import traceback
+import zlib
 from collections.abc import Callable
+from contextvars import Context
 from functools import cache
 from random import Random
 from types import CodeType, FrameType
 from typing import Any
 
 from gossamer.sim.base.faults import Fault
-from gossamer.sim.base.place import is_of_library
+from gossamer.sim.base.place import is_of_library, text_of_line
+from gossamer.sim.base.plan import Plan
 from gossamer.sim.process.scheduler import Hook, Scheduler, SimThread
 from gossamer.sim.process.stand_ins import Function, stand_in
 
@@ -40,14 +47,17 @@ _DEBUGGER_CALLS = frozenset({"breakpoint", "set_trace"})  # the debugger stops i
 class Preemption:
     """The thread switches of one world. They count as one fault, which ``shrink`` may leave out."""
 
-    def __init__(self, scheduler: Scheduler, register: Callable[[str, str], Fault]) -> None:
+    def __init__(self, scheduler: Scheduler, register: Callable[[str, str], Fault], plan: Plan) -> None:
         self._scheduler = scheduler
+        self._plan = plan
         self._register = register
         self._chance = Random(scheduler.seed.digest("preemption")).choice(CHANCES)
         self._fault: Fault | None = None
+        self._lines: dict[tuple[str, CodeType, int], str] = {}  # their names, which are slow to compute
+        self.places: set[str] = set()  # the checksums of those at which a switch was drawn
 
     def install(self) -> None:
-        if self._chance:
+        if self._chance and self._plan.preemptions != frozenset():
             self._scheduler.preemption = self._hook_for
 
     def _hook_for(self, thread: SimThread) -> Hook:
@@ -103,9 +113,24 @@ class Preemption:
 
     def _is_drawn(self, code: CodeType, line: int, callee: str) -> bool:
         scheduler = self._scheduler
-        place = f"{code.co_name}+{line - code.co_firstlineno}/{callee}"  # a replay survives edits elsewhere
+        place = f"{self._name_of(code, line)}/{callee}"
         digest = scheduler.seed.digest(f"preemption/{place}/{scheduler.loop.now}", 4)
-        return int.from_bytes(digest, "big") < self._chance * (1 << 32)
+        if int.from_bytes(digest, "big") >= self._chance * (1 << 32):
+            return False
+        checksum = f"{zlib.crc32(ascii(place).encode()):08x}"
+        if self._plan.preemptions is not None and checksum not in self._plan.preemptions:
+            return False
+        self.places.add(checksum)
+        return True
+
+    def _name_of(self, code: CodeType, line: int) -> str:
+        if self._plan.preempts_by == "numbers":
+            return f"{code.co_name}+{line - code.co_firstlineno}"
+        key = code.co_filename, code, line  # code objects of two files can be equal
+        if key not in self._lines:
+            # Outside the host, whose trace must not depend on whether the source is in Python's cache.
+            self._lines[key] = f"{code.co_name} {Context().run(_current_text, code, line)}"
+        return self._lines[key]
 
     def _switch(self, thread: SimThread, frame: FrameType) -> None:
         if self._fault is None:
@@ -136,6 +161,11 @@ def _note_callback(scheduler: Scheduler, original: Function, connection: Any, *a
             methods = [method for _, method in inspect.getmembers(given, inspect.isroutine)]  # of a class or partial
             callbacks.update(getattr(function, "__code__", None) for function in (given, *methods))
     original(connection, *args, **options)
+
+
+def _current_text(code: CodeType, line: int) -> str:
+    linecache.checkcache(code.co_filename)  # the app may have been edited since an earlier run in this process
+    return text_of_line(code, line)
 
 
 def _is_explicit_call(callee: FrameType, caller: FrameType) -> bool:
