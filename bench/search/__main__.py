@@ -1,4 +1,4 @@
-"""The runs until plain seeds, storms and sweeps first find each of the classic bugs in ``bugs/``.
+"""The runs until the default search, plain seeds, storms and sweeps first find each of the classic bugs in ``bugs/``.
 
 ``python -m bench.search [--runs N] [--first SEED] [--twins]`` prints a table. With ``--twins`` it runs the fixed
 programs instead, and exits with 1 if one fails. The counts do not depend on the machine.
@@ -16,10 +16,12 @@ from pathlib import Path
 from statistics import median
 
 from bench.search.bugs import BUGS, Bug
-from gossamer.sim.scenario import Scenario, as_storm, find
+from gossamer.sim import Plan
+from gossamer.sim.scenario import Scenario, find
 from gossamer.sim.tools.sweep import run_trial
 
-METHODS = ("plain", "storm", "sweep")
+METHODS = ("default", "plain", "storm", "sweep")
+IS_STORM = {"default": None, "plain": False, "storm": True}
 SEEDS_PER_BUG = 10_000  # each bug has its own seeds, so that one lucky plan cannot find several
 
 
@@ -31,7 +33,7 @@ def failures(scenario: Scenario, method: str, first_seed: int) -> Iterator[bool]
             yield bool(listing.result.broke)
             yield from (bool(run_trial(scenario, seed, fault).result.broke) for fault in listing.faults)
         else:
-            yield (as_storm(scenario) if method == "storm" else scenario).run(seed).broke is not None
+            yield scenario.run(seed, plan=Plan(is_storm=IS_STORM[method])).broke is not None
 
 
 def runs_until_find(options: argparse.Namespace, bug: Bug, method: str) -> float:
@@ -66,6 +68,7 @@ def main() -> None:
     for needs, is_several in (("several", True), ("one", False)):
         alike = [counts for bug, counts in rows.items() if bug.needs_several_faults == is_several]
         print_row("**median**", needs, [median(column) for column in zip(*alike, strict=True)])
+    print_row("**median**", "any", [median(column) for column in zip(*rows.values(), strict=True)])
     if options.twins and any(min(counts) < math.inf for counts in rows.values()):
         raise SystemExit(1)
 

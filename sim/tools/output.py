@@ -19,8 +19,6 @@ from gossamer.sim.tools.silence import silent_hosts
 from gossamer.sim.tools.summary import Summary
 
 INTERRUPTED = 130  # the exit code that shells use for Ctrl-C
-TRY_STORM = "--storm for bugs that need several faults"
-TRY_SWEEP = "--sweep for bugs at one line"
 
 
 class Conclusion:
@@ -33,6 +31,12 @@ class Conclusion:
         self.lines = summary.lines(took_s)  # printed without it
         self.advice = ""  # follows the lines, on standard error
 
+    def fail_as_untested(self, reason: str) -> None:
+        """Fail a search whose runs have all passed, but without the faults that it was asked for."""
+        self._has_failed = True
+        self.lines = [*(line for line in self.lines if line != reason), reason]  # the runs may have warned of it
+        self.fields.update(untested=reason)
+
     def write_report(self, file: Path, scenario: Scenario, plan: Plan, replay_command: str) -> None:
         """Run the plan once more, since the runs of a search record too little for a report."""
         with silent_hosts():
@@ -41,7 +45,7 @@ class Conclusion:
         self.fields.update(replay=replay_command, report=str(file))
 
     def finish(self, as_json: bool) -> None:
-        """Print the result. Exit with 1 if a run has failed, or else with 130 if the search was interrupted."""
+        """Print the result. Exit with 1 if the search has failed, or else with 130 if it was interrupted."""
         if as_json:
             say(json.dumps(self.fields))
         else:

@@ -24,6 +24,7 @@ class Summary:
         self._warned: Counter[str] = Counter()  # the number of seeds, by subject
         self._faults: Counter[str] = Counter()  # the number of seeds with which each kind took effect
         self.runs = 0
+        self.has_storm = False  # whether a storm has taken effect in any run
         self._seeds: set[int] = set()
         self._checked = 0  # seeds that ran twice
         self._simulated_s = 0.0
@@ -36,6 +37,7 @@ class Summary:
     def add(self, result: Result) -> str:
         """Count a result. Return its description if it is a new kind of failure, and otherwise an empty string."""
         self.runs += 1
+        self.has_storm |= result.has_storm
         self._seeds.add(result.seed)
         self._checked += result.checked
         self._simulated_s += result.seconds

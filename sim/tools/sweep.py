@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Generator, Iterable, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
 from gossamer.mesh.core.diagnosis import counted
+from gossamer.sim.base import hash_seed
 from gossamer.sim.base.forks import ChildDied
 from gossamer.sim.base.plan import Plan, Planned
 from gossamer.sim.base.seed import Seed
@@ -76,10 +78,15 @@ class _Survey:
         return [fault for by_kind in self._chosen.values() for fault in by_kind.values()]
 
 
+def _plan_with(fault: Planned | None) -> Plan:
+    """No seed of a sweep is a storm, which has other places."""
+    return Plan(faults=() if fault is None else (fault,), is_storm=False)
+
+
 def run_trial(scenario: Scenario, seed: int, fault: Planned | None) -> Trial:
     """Run with this one fault, or list the places if there is none."""
     survey = _Survey(seed)
-    plan = Plan(faults=(), on_place=survey.add) if fault is None else Plan(faults=(fault,))
+    plan = replace(_plan_with(fault), on_place=survey.add if fault is None else None)
     with silent_hosts():
         outcome = scenario.run(seed, plan=plan)
     assert outcome.world is not None
@@ -134,10 +141,14 @@ class Sweep:
         with worker_pool(scenario, partial(_run_in_worker, scenario.spelled), self._jobs, runs_per_item=1) as pool:
             for (seed, fault), answer in zip(items, pool.map(items), strict=True):
                 if isinstance(answer, ChildDied):
-                    plan = Plan(scenario=scenario.spelled, seed=seed, faults=() if fault is None else (fault,))
+                    plan = replace(_plan_with(fault), scenario=scenario.spelled, seed=seed, hash_seed=hash_seed.CURRENT)
                     yield seed, fault, Trial(_with_fault(without_result(scenario, seed, answer), fault), plan.encode())
                 else:
                     yield seed, fault, answer
+
+    @property
+    def has_struck(self) -> bool:
+        return bool(self._struck)
 
     def coverage(self) -> dict[str, int | bool]:
         """A place is covered if each kind of fault that it allows has struck there, with some seed."""

@@ -10,7 +10,7 @@ from shlex import quote
 
 from gossamer.sim.base.plan import Plan
 from gossamer.sim.scenario import Scenario
-from gossamer.sim.tools.output import TRY_STORM, Conclusion, file_stem, write_file
+from gossamer.sim.tools.output import Conclusion, file_stem, write_file
 from gossamer.sim.tools.progress import Bar
 from gossamer.sim.tools.summary import Summary
 from gossamer.sim.tools.swarm import PROCESS_ENDED, changed
@@ -50,7 +50,10 @@ def run_sweep(
         stopped = True
     conclusion = Conclusion(summary, time.perf_counter() - began, stopped)
     conclusion.fields.update(runs=summary.runs, places=sweep.coverage())
-    conclusion.lines += sweep.describe_coverage() if sweep.planned or saved or stopped else [NO_PLACES]
+    if sweep.has_struck or saved or stopped:
+        conclusion.lines += sweep.describe_coverage()
+    else:
+        conclusion.fail_as_untested(NO_PLACES)
     if stopped:
         runs_left = len(seeds) + len(sweep.planned) - summary.runs
         conclusion.lines.append(f"interrupted, with {runs_left} or more runs left")
@@ -61,8 +64,8 @@ def run_sweep(
         passed = Plan(seed=seeds[0], faults=()), f"gossamer sim swarm {scenario.spelled} --sweep"
         plan, replay_command = next(iter(saved.values()), passed)
         conclusion.write_report(report, scenario, plan, replay_command)
-    if sweep.planned and not saved and not stopped:
-        conclusion.advice = f"to search further, try more --seeds, or {TRY_STORM}"
+    if sweep.has_struck and not saved and not stopped:
+        conclusion.advice = "to search further, try more --seeds, or a swarm without --sweep"
     conclusion.finish(as_json)
 
 

@@ -124,7 +124,37 @@ def test_a_sweep_that_passes_says_what_it_has_covered(tmp_path):
     assert fields["runs"] == 3 * (1 + 2 * places["found"])
 
     file = write(tmp_path, WAIT, "draw_plan(world, 2, ['partition'])")
-    assert "no place was tested" in sim("swarm", file, "--sweep", "--jobs", "1").stdout
+    untested = sim("swarm", file, "--sweep", "--jobs", "1")
+    assert untested.exit_code == 1
+    assert "no place was tested" in untested.stdout
+
+
+LATE_WORK = """
+import asyncio, time
+from gossamer import Node
+from gossamer.sim import Nemesis, draw_plan, scenario
+
+async def work():
+    for _ in range(3):
+        began = time.time()
+        await asyncio.sleep(0.1)
+        assert time.time() - began < 4
+
+@scenario
+def late(world):
+    (node,) = world.spawn({options})
+    nemesis = Nemesis(world, draw_plan(world, 1))
+    world.start_in(node, work())
+    nemesis.run(1)
+    nemesis.end()
+"""
+
+
+@pytest.mark.parametrize("options", ["", "program=lambda name, **options: Node(name, **options)"])
+def test_a_sweep_finds_work_that_the_test_starts_on_a_node_after_its_plan(tmp_path, options):
+    file = tmp_path / "late.py"
+    file.write_text(LATE_WORK.format(options=options))
+    assert {fault.kind for fault in failures(str(file), 0)} == {"pause"}
 
 
 @pytest.mark.parametrize("options", [["--storm"], ["--dask", "mesh"]])
