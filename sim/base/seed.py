@@ -54,6 +54,8 @@ class Seed:
         for name, stream in sorted(self._streams.items()):
             if name.startswith("nemesis"):
                 continue  # a replay reads its faults from the plan
+            if stream.getstate() == Random(int.from_bytes(self.digest(name), "big")).getstate():
+                continue  # whether an unused stream exists can depend on caches, which save a read of a file
             ahead = Random(0)
             ahead.setstate(stream.getstate())
             total.update(f"{name} {ahead.getrandbits(64)}\n".encode())

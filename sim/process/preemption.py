@@ -21,7 +21,6 @@ import threading
 import traceback
 import zlib
 from collections.abc import Callable
-from contextvars import Context
 from functools import cache
 from random import Random
 from types import CodeType, FrameType
@@ -128,8 +127,8 @@ class Preemption:
             return f"{code.co_name}+{line - code.co_firstlineno}"
         key = code.co_filename, code, line  # code objects of two files can be equal
         if key not in self._lines:
-            # Outside the host, whose trace must not depend on whether the source is in Python's cache.
-            self._lines[key] = f"{code.co_name} {Context().run(_current_text, code, line)}"
+            linecache.checkcache(code.co_filename)  # the app may have been edited since an earlier run in this process
+            self._lines[key] = f"{code.co_name} {text_of_line(code, line)}"
         return self._lines[key]
 
     def _switch(self, thread: SimThread, frame: FrameType) -> None:
@@ -161,11 +160,6 @@ def _note_callback(scheduler: Scheduler, original: Function, connection: Any, *a
             methods = [method for _, method in inspect.getmembers(given, inspect.isroutine)]  # of a class or partial
             callbacks.update(getattr(function, "__code__", None) for function in (given, *methods))
     original(connection, *args, **options)
-
-
-def _current_text(code: CodeType, line: int) -> str:
-    linecache.checkcache(code.co_filename)  # the app may have been edited since an earlier run in this process
-    return text_of_line(code, line)
 
 
 def _is_explicit_call(callee: FrameType, caller: FrameType) -> bool:

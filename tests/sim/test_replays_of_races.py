@@ -2,6 +2,7 @@
 
 import importlib
 import json
+import linecache
 import sys
 from itertools import islice
 from pathlib import Path
@@ -60,6 +61,13 @@ def test_added_lines_hide_no_race():
         for seed in range(10):
             edited = with_added_lines(SHOP, Random(seed))
             assert "sold twice" in str(replayed(plan, edited).error), edited
+
+
+def test_a_run_is_the_same_whether_or_not_python_has_cached_its_source():
+    (plan,) = finds(1)
+    warm = find("check.py").run(plan.seed)
+    linecache.clearcache()
+    assert find("check.py").run(plan.seed).broke == warm.broke
 
 
 def test_a_replay_says_so_if_the_lines_of_its_switches_are_gone():
