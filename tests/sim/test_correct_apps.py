@@ -368,7 +368,7 @@ def test_a_restart_gets_new_registries_or_names_the_remedy(library, tmp_path):
             world.host("a", "app.py", **options).kill().remove()
 
     restart("import prometheus_client; prometheus_client.Counter('sales', 'All sales')")
-    with pytest.raises(NodeFailed, match=r"already defined.*reload=\['installed'\]"):
+    with pytest.raises(NodeFailed, match=r"(?s)already defined.*reload=\['installed'\]"):
         restart("import installed; installed.register('sales')")
     restart("import installed; installed.register('sales')", reload=["installed"])
 

@@ -204,7 +204,8 @@ def test_a_child_process_is_refused_with_the_recipes(method):
     import multiprocessing
 
     with pytest.raises(NodeFailed, match=r"gunicorn.*Celery.*rq.*dramatiq"), World() as world:
-        world.host("app", multiprocessing.get_context(method).Process().start)
+        child = multiprocessing.get_context(method).Process()
+        world.host("app", lambda: child.start())
 
 
 def test_a_failed_import_has_only_the_frames_of_the_program():

@@ -114,7 +114,6 @@ def test_each_host_imports_its_own_modules_also_if_imports_are_lazy(tmp_path, mo
         "    print([round((monotonic() - time) / 60) for time in visits.times], file=file)\n"
     )
     with World() as world:
-        for name in "ab":
-            world.host(name, "app.py", args=[name])
+        hosts = [world.host(name, "app.py", args=[name]) for name in "ab"]
         world.run_for(700)
-    assert [Path(name).read_text() for name in "ab"] == ["[10]\n", "[10]\n"]
+        assert [host.path(host.name).read_text() for host in hosts] == ["[10]\n", "[10]\n"]

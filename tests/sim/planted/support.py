@@ -23,22 +23,19 @@ FAULTS_S = 10.0
 Check = Callable[[], bool]
 App = Callable[[World, bool], Check]
 APPS: dict[str, App] = {}
-WITH_DISKS: list[str] = []
 
 
 class BugFound(AssertionError):
     """The app's own check has failed. Any other error is a false alarm."""
 
 
-def planted(app: App, *, disks: bool = False) -> App:
+def planted(app: App) -> App:
     APPS[app.__name__] = app
-    if disks:
-        WITH_DISKS.append(app.__name__)
     return app
 
 
 def scenario_of(name: str, *, fixed: bool) -> Any:
-    @scenario(disks=name in WITH_DISKS)
+    @scenario
     def under_default_faults(world: World) -> None:
         holds = APPS[name](world, fixed)
         nemesis = Nemesis(world, draw_plan(world, FAULTS_S))
