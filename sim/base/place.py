@@ -8,8 +8,10 @@ import sys
 import sysconfig
 import traceback
 from collections.abc import Collection
+from contextlib import suppress
 from pathlib import Path
 from types import CodeType, FrameType
+from typing import Any
 
 from gossamer.sim.base.errors import NotSimulated, SimError
 
@@ -105,3 +107,11 @@ def _is_under_test(file: str) -> bool:
 def is_of_library(file: str) -> bool:
     """Whether ``file`` belongs to Python, an installed package or gossamer, rather than to the program under test."""
     return file.startswith(_LIBRARY) or "site-packages" in file or "dist-packages" in file
+
+
+def globals_of(module: object) -> dict[str, Any]:
+    """The globals of any entry of ``sys.modules``. Unlike ``vars``, this does not load a lazy module."""
+    with suppress(AttributeError):
+        attributes: dict[str, Any] = object.__getattribute__(module, "__dict__")
+        return attributes
+    return {}

@@ -1,8 +1,8 @@
-"""Replaces functions that the app has bound before the world began, as with ``from random import choice``.
+"""Finds the references to patched functions that were taken before the world, as with ``from random import choice``.
 
-``sim/machine/ambient.py`` replaces attributes of modules while a world is open, but a reference that was taken earlier
-would still lead to the original. So the app's modules are searched for such references. This is never undone, which is
-safe because a replacement calls its original outside of a world. Built-in functions are handled by ``redirect.py``.
+``sim/machine/ambient.py`` replaces attributes of modules while a world is open, but such a reference would still lead
+to the original. So the modules of the app and of libraries are searched for them. Python and gossamer are not: where
+they keep an original, they mean it. Built-in functions need no search, since ``redirect.py`` changes the objects.
 """
 
 from __future__ import annotations
@@ -10,64 +10,95 @@ from __future__ import annotations
 import ctypes
 import gc
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from types import FunctionType, ModuleType
 from typing import Any
+from weakref import WeakKeyDictionary
 
-from gossamer.sim.base.place import is_of_library
+from gossamer.mesh.base.own_code import is_own_code
+from gossamer.sim.base.place import globals_of, is_of_library
 
 _IMMUTABLE = 1 << 8  # Py_TPFLAGS_IMMUTABLETYPE
 
-ReplacementsById = Mapping[int, Any]  # replacements, by the id of their original
+Place = tuple[Any, str]  # an object, and the name of its attribute
 
 
-def rebind(replacements: ReplacementsById) -> None:
-    """Replace the references to the originals in all modules of the program under test."""
-    for module in list(sys.modules.values()):
-        file = getattr(module, "__file__", None)
-        if isinstance(module, ModuleType) and isinstance(file, str) and not is_of_library(file):
-            for name, value in list(vars(module).items()):
-                if id(value) in replacements:
-                    setattr(module, name, replacements[id(value)])
-                elif getattr(value, "__module__", None) == module.__name__:
-                    for function in _functions(value, replacements):
-                        _rebind_function(function, replacements)
+class References:
+    """The places that refer to some originals: globals, attributes of classes, default arguments and closures."""
 
+    def __init__(self) -> None:
+        self._places: WeakKeyDictionary[ModuleType, list[Place]] = WeakKeyDictionary()
+        self._modules = 0  # the size of ``sys.modules`` at the last search
 
-def find_globals(wanted: object) -> list[tuple[ModuleType, str]]:
-    """Return the module and name of each global that refers to ``wanted``, also in libraries."""
-    modules = [module for module in list(sys.modules.values()) if isinstance(module, ModuleType)]
-    return [(module, name) for module in modules for name, value in list(vars(module).items()) if value is wanted]
+    def changes(self, replacements: Mapping[int, Any]) -> Iterator[tuple[Any, str, Any]]:
+        """Yield each place with its new value. ``replacements`` are by the id of their original."""
+        if len(sys.modules) != self._modules:  # the search takes milliseconds, so repeat it only after imports
+            self._modules = len(sys.modules)
+            self._search(replacements)
+        for module, places in [*self._places.items()]:
+            for owner, name in places:
+                yield from _change_of(module if owner is None else owner, name, replacements)
 
-
-def _functions(value: Any, replacements: ReplacementsById) -> Iterator[FunctionType]:
-    """Yield ``value`` if it is a function. If it is a class, rebind its attributes and yield its methods."""
-    if isinstance(value, FunctionType):
-        yield value
-    elif isinstance(value, type):
-        for name, attribute in list(vars(value).items()):
-            if id(attribute) in replacements:
-                # Unlike a built-in or a bound method, the replacement would receive ``self``.
-                setattr(value, name, staticmethod(replacements[id(attribute)]))
+    def _search(self, originals: Collection[int]) -> None:
+        for name, module in [*sys.modules.items()]:
+            if name.partition(".")[0] in sys.stdlib_module_names or is_own_code(name):
                 continue
-            function = getattr(attribute, "__func__", attribute)
-            if isinstance(function, FunctionType):
-                yield function
+            file = globals_of(module).get("__file__")
+            if not issubclass(type(module), ModuleType) or not isinstance(file, str):
+                continue
+            if module not in self._places or not is_of_library(file):  # a script still adds to its globals
+                self._places[module] = [*_places_in(module, originals)]
 
 
-def _rebind_function(function: FunctionType, replacements: ReplacementsById) -> None:
-    """Rebind the default arguments and the closure, which is where a dataclass keeps a ``default_factory``."""
-    defaults = function.__defaults__ or ()
-    if any(id(value) in replacements for value in defaults):
-        function.__defaults__ = tuple(replacements.get(id(value), value) for value in defaults)
-    keywords = function.__kwdefaults__ or {}
-    if any(id(value) in replacements for value in keywords.values()):
-        function.__kwdefaults__ = {name: replacements.get(id(value), value) for name, value in keywords.items()}
-    for cell in function.__closure__ or ():
-        with suppress(ValueError):  # the cell is empty
-            if id(cell.cell_contents) in replacements:
-                cell.cell_contents = replacements[id(cell.cell_contents)]
+def _places_in(module: ModuleType, originals: Collection[int]) -> Iterator[Place]:
+    """The owner of a global is None, so that the module can be freed."""
+    names = globals_of(module)
+    functions = []
+    # Types are compared exactly, because ``isinstance`` wakes lazy objects and proxies.
+    for name, value in [*names.items()]:
+        if id(value) in originals:
+            yield None, name
+        elif issubclass(type(value), type) and vars(value).get("__module__") == names.get("__name__"):
+            for attribute, member in [*vars(value).items()]:
+                function = member.__func__ if type(member) in (staticmethod, classmethod) else member
+                if id(function) in originals:
+                    yield value, attribute
+                elif type(function) is FunctionType:
+                    functions.append(function)
+        elif type(value) is FunctionType and value.__module__ == names.get("__name__"):
+            functions.append(value)
+    for function in functions:
+        if any(id(value) in originals for value in function.__defaults__ or ()):
+            yield function, "__defaults__"
+        if any(id(value) in originals for value in (function.__kwdefaults__ or {}).values()):
+            yield function, "__kwdefaults__"
+        for cell in function.__closure__ or ():  # where a dataclass keeps a ``default_factory``
+            with suppress(ValueError):  # the cell is empty
+                if id(cell.cell_contents) in originals:
+                    yield cell, "cell_contents"
+
+
+def _change_of(owner: Any, name: str, replacements: Mapping[int, Any]) -> Iterator[tuple[Any, str, Any]]:
+    value = attribute_of(owner, name)
+    if name == "__defaults__":
+        yield owner, name, tuple(replacements.get(id(default), default) for default in value or ())
+    elif name == "__kwdefaults__":
+        yield owner, name, {key: replacements.get(id(default), default) for key, default in (value or {}).items()}
+    elif type(value) in (staticmethod, classmethod):
+        if id(value.__func__) in replacements:
+            yield owner, name, type(value)(replacements[id(value.__func__)])
+    elif id(value) in replacements:
+        # Unlike a class or a bound method, the replacement would receive ``self``.
+        is_static = issubclass(type(owner), type) and type(value) is not FunctionType
+        yield owner, name, staticmethod(replacements[id(value)]) if is_static else replacements[id(value)]
+
+
+def attribute_of(owner: Any, name: str) -> Any:
+    """Like ``getattr``, but a ``staticmethod`` stays one. Returns None if there is no such attribute."""
+    if issubclass(type(owner), type) and name in vars(owner):
+        return vars(owner)[name]
+    return getattr(owner, name, None)
 
 
 def put(kind: type, name: str, value: Any) -> Any:
