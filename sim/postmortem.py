@@ -6,14 +6,10 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from gossamer.mesh.base.escaping import escape
-from gossamer.sim.base.errors import Deadlock
-from gossamer.sim.base.place import suspects_among
 from gossamer.sim.host import Host
 from gossamer.sim.node import SimNode
 from gossamer.sim.process.scheduler import Scheduler
 from gossamer.sim.process.stacks import describe_stacks
-from gossamer.sim.running import NotReached
-from gossamer.sim.trouble import NeverFired
 
 
 class ProgramState(NamedTuple):
@@ -86,20 +82,3 @@ def format_states(states: Iterable[ProgramState]) -> str:
         lines.append(f"  {state.name}: {state.status}")
         lines += [f"    {detail}" for detail in state.details]
     return "\n".join(map(escape, lines))
-
-
-def suspected_packages(programs: Iterable[SimNode[Any]], error: BaseException) -> set[str]:
-    """Return the shared packages whose globals may have caused ``error``.
-
-    A wait that did not end points to a package only if an error from it has ended a program.
-    """
-    if isinstance(error, NeverFired | KeyboardInterrupt):
-        return set()
-    suspects: set[str] = set()
-    for program in programs:
-        if isinstance(program, Host):
-            if isinstance(error, NotReached | Deadlock):
-                suspects |= program._history.error_packages.intersection(program.shared_packages)
-            else:
-                suspects |= suspects_among(program.shared_packages, error)
-    return suspects

@@ -7,27 +7,35 @@ import importlib.util
 import inspect
 import os
 import pkgutil
+import re
 import runpy
 import sys
 from collections.abc import Callable, Collection
+from contextlib import suppress
+from dataclasses import replace
+from enum import Enum
 from functools import partial
 from pathlib import Path
-from types import ModuleType
-from typing import NamedTuple, TypeAlias
+from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
+from typing import Any, NamedTuple, TypeAlias
 
-from gossamer.sim.base.place import is_of_library
+from gossamer.sim.base.place import globals_of, is_of_library
+from gossamer.sim.process.app_modules import AppModules, calling_modules, file_of, package_of, spec_of
 from gossamer.sim.process.bytecode import code_of
-from gossamer.sim.process.modules import AppModules
+from gossamer.sim.process.patches import origin_of
 
 Main: TypeAlias = Callable[[], object] | str | os.PathLike[str]
 
+# How servers are told their app: ``api:app``, ``--app=shop.api:create()``.
+_APP_ARGUMENT = re.compile(r"(?:--[\w-]+=)?(?P<package>\w+)[\w.]*:[^\W\d][\w.]*(?:\(.*\))?")
+
 
 class EntryPoint(NamedTuple):
-    """A host's program. ``name`` is its ``sys.argv[0]``. ``app`` is ``None`` if no module is loaded anew."""
+    """A host's program. ``name`` is its ``sys.argv[0]``."""
 
     name: str
     run: Callable[[], object]
-    app: AppModules | None
+    app: AppModules
 
 
 def entry_point(main: Main, args: Collection[str], reloaded: Collection[str], shared: Collection[str]) -> EntryPoint:
@@ -37,43 +45,81 @@ def entry_point(main: Main, args: Collection[str], reloaded: Collection[str], sh
     if inspect.iscoroutine(main):
         main.close()
         raise TypeError(f"a host calls its function at each start: pass {main.__name__}, not {main.__name__}()")
+    served = [match["package"] for match in map(_APP_ARGUMENT.fullmatch, map(str, args)) if match]
+    app = AppModules(program=(*served,), reloaded=(*reloaded,), shared=(*shared,), of_test=calling_modules())
     if callable(main):
-        if reloaded or shared:
-            raise ValueError(
-                "reload and share do not apply to a function, which shares all modules with the test: name it as "
-                '"module:function"'
-            )
-        return EntryPoint(getattr(main, "__name__", "main"), partial(_call, main), None)
+        return _function(main, app)
     name = os.fspath(main)
     if name.endswith(".py") or not isinstance(main, str):
         script = Path(name).resolve()
         if not script.is_file():
             raise ValueError(f"there is no script {name} (looked for {script})")
-        app = AppModules(script.parent, reloaded, shared)
         return EntryPoint(name, partial(run_script, script), app)
     module, _, function = name.partition(":")
     if module.endswith(".py") or not all(part.isidentifier() for part in module.split(".")):
         raise ValueError(f'invalid program {name!r}: write "app.py", "package.module" or "module:function"')
-    package = module.partition(".")[0]
-    folder = _folder_of(package)
-    is_installed = is_of_library(str(folder))
-    if is_installed:  # a server such as uvicorn, which loads the app from the working directory
-        folder = Path.cwd()
-    app = AppModules(folder, [package, *reloaded], shared)
-    if is_installed and package not in shared:
-        app.reload_add_ons(package)
+    package = package_of(module)
+    importlib.invalidate_caches()  # the test may have written it just now
+    if package == "__main__" or importlib.util.find_spec(package) is None:
+        raise ValueError(f"there is no module {package!r} to import: add its folder to sys.path, or name its file")
+    app = replace(app, program=(package, *served), main=module)
     if function:
         return EntryPoint(module, lambda: _call(pkgutil.resolve_name(name)), app)
     return EntryPoint(module, partial(runpy.run_module, module, run_name="__main__", alter_sys=True), app)
 
 
-def _folder_of(package: str) -> Path:
-    """Return the entry of ``sys.path`` that contains ``package``."""
-    importlib.invalidate_caches()  # the test may have written it just now
-    spec = None if package == "__main__" else importlib.util.find_spec(package)
-    if spec is None:
-        raise ValueError(f"there is no module {package!r} to import: add its folder to sys.path, or name its file")
-    return Path(next(iter(spec.submodule_search_locations or ()), spec.origin or "")).parent
+def _function(main: Callable[[], object], app: AppModules) -> EntryPoint:
+    """An imported function is looked up again at each start, in the process's own copy of its module."""
+    title = getattr(main, "__name__", "main")
+    call = main if type(main) is partial else partial(main)
+    name = _name_of(call.func, app)
+    if name is None:
+        return EntryPoint(title, partial(_call, main), replace(app, keeps_imported=True))
+
+    # A class or a member of an enum would not equal that of the new copy. Other arguments may collect results.
+    given = (*call.args, *call.keywords.values())
+    names = {id(value): _name_of(value, app) for value in given if issubclass(type(value), type | Enum | FunctionType)}
+
+    def own_copy(value: Any) -> Any:
+        return pkgutil.resolve_name(found) if (found := names.get(id(value))) else value
+
+    def run() -> object:
+        function = pkgutil.resolve_name(name)
+        return function(*map(own_copy, call.args), **{key: own_copy(value) for key, value in call.keywords.items()})
+
+    package = package_of(name.partition(":")[0])
+    return EntryPoint(title, partial(_call, run), replace(app, program=(package, *app.program)))
+
+
+def _name_of(value: Any, app: AppModules) -> str | None:
+    """Return ``"module:name"`` if ``value`` can be found in a module that is loaded anew."""
+    if type(value) is MethodType or issubclass(type(value), Enum):
+        owner, member = (value.__self__, value.__name__) if type(value) is MethodType else (type(value), value.name)
+        name = _name_of(owner, app)
+        return name if name is None else f"{name}.{member}"
+    if issubclass(type(value), type | FunctionType) and value.__module__ in sys.modules:
+        name = f"{value.__module__}:{value.__qualname__}"
+        with suppress(AttributeError, ValueError):  # a lambda, or a closure
+            if pkgutil.resolve_name(name) is value:
+                return name if _is_reloaded(value.__module__, app) else None
+    if app.is_test(origin_of(value)) or type(value) is BuiltinFunctionType:
+        return None
+    # An object such as a command of click, or what a decorator has returned.
+    for module_name, module in [*sys.modules.items()]:
+        if file_of(module) and not is_of_library(file_of(module)):
+            for name, found in globals_of(module).items():
+                if found is value and _is_reloaded(module_name, app):
+                    return f"{module_name}:{name}"
+    return None
+
+
+def _is_reloaded(module: str, app: AppModules) -> bool:
+    package = package_of(module)
+    spec = spec_of(sys.modules.get(package))
+    if spec is None or spec_of(sys.modules.get(module)) is None:
+        return False
+    with_package = replace(app, program=(package,)).reloads_package(spec, is_imported=True)
+    return app.reloads(module, file_of(sys.modules[module]), with_package=with_package)
 
 
 def _call(main: Callable[[], object]) -> None:

@@ -7,7 +7,6 @@ from collections.abc import Collection
 
 from gossamer.sim.base.place import line_of
 from gossamer.sim.process.signals import name_of
-from gossamer.sim.process.stacks import package_of
 
 ERROR_CHARS_MAX = 500
 
@@ -22,7 +21,6 @@ class ExitHistory:
         self.count = 0
         self.last_exit = ""
         self.last_error = ""
-        self.error_packages: set[str] = set()  # those in the traceback of the last error
 
     def on_exit(self, now_s: float, status: int, signals_received: Collection[int]) -> None:
         is_signal = -status in signals_received  # ``sys.exit(-1)`` gives a negative status too
@@ -41,7 +39,6 @@ class ExitHistory:
             error = error.exceptions[0]
             text += f", with {_describe(error)}"
         self.last_error = f"last error, at {now_s:.3f} s: {text}"
-        self.error_packages = {package_of(frame) for frame, _ in traceback.walk_tb(error.__traceback__)}
 
     def _record(self, now_s: float, how: str) -> None:
         self.count += 1

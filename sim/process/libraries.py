@@ -5,6 +5,7 @@ from __future__ import annotations
 import _multiprocessing  # type: ignore[import-not-found]
 import asyncio
 import ctypes.util
+import importlib
 import os
 import platform
 import sys
@@ -75,14 +76,17 @@ def adapt_libraries() -> None:
     refuse_foreign_loops()
 
 
-def adapt_reloaded(module: Any, of_test: Any) -> None:
+def adapt_reloaded(name: str, module: Any, of_test: Any) -> None:
     """Adapt a library that the calling process has just loaded for itself. ``of_test`` is the test's copy, or None."""
-    if module.__name__ == "prometheus_client":
+    if name == "prometheus_client":
         # These measure the real process, so a page of metrics would have another length in each run.
         module.PROCESS_COLLECTOR.collect = module.GC_COLLECTOR.collect = list
         watch_metrics(module, of_test)
-    elif module.__name__ in _ITERATE_OVER_SETS:
+    elif name in _ITERATE_OVER_SETS:
         module.set = _OrderedSet
+    elif name == "django.utils.module_loading":
+        # This looks into ``sys.modules`` without an import, and would find the test's copy of an add-on.
+        module.cached_import = lambda path, attribute: getattr(importlib.import_module(path), attribute)
 
 
 @cache

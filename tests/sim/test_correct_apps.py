@@ -361,16 +361,16 @@ def test_the_trace_has_the_lengths_of_an_apps_messages_and_not_their_bytes(kind)
     assert trace(b"tea") == trace(b"key") != trace(b"milk")
 
 
-def test_a_restart_gets_new_registries_or_names_the_remedy(library, tmp_path):
+def test_a_restart_gets_new_registries_unless_they_are_shared(library, tmp_path):
     def restart(script, **options):
         (tmp_path / "app.py").write_text(f"{script}; import time; time.sleep(60)")
         with World() as world:
             world.host("a", "app.py", **options).kill().remove()
 
     restart("import prometheus_client; prometheus_client.Counter('sales', 'All sales')")
-    with pytest.raises(NodeFailed, match=r"(?s)already defined.*reload=\['installed'\]"):
-        restart("import installed; installed.register('sales')")
-    restart("import installed; installed.register('sales')", reload=["installed"])
+    restart("import installed; installed.register('sales')")
+    with pytest.raises(NodeFailed, match="already defined"):
+        restart("import installed; installed.register('sales')", share=["installed"])
 
 
 def test_only_a_read_of_a_hosts_own_metric_warns_and_names_share(tmp_path, caplog):

@@ -40,7 +40,7 @@ def test_before():
 
 @scenario
 def test_crash(world):
-    world.host("app", "app.py", reload=["framework"]).crash()
+    world.host("app", "app.py", share=["registry"]).crash()
     note(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss // 1024)
 
 @scenario

@@ -2,7 +2,6 @@
 
 import signal
 import sys
-import traceback
 from pathlib import Path
 
 import pytest
@@ -42,7 +41,7 @@ def _in_an_empty_project(tmp_path, monkeypatch):
 
 @pytest.fixture
 def library(tmp_path, monkeypatch):
-    """The file of an installed package, which hosts share."""
+    """The file of an installed package."""
     file = tmp_path / "site-packages" / "courier" / "__init__.py"
     file.parent.mkdir(parents=True)
     monkeypatch.syspath_prepend(file.parents[1])
@@ -135,52 +134,6 @@ def test_neither_a_restart_nor_a_kill_hides_the_last_error():
     notes = notes_after("time.sleep(0.85); {}['url']", lambda host: host.kill(), restart=True)
     assert "app: running, started 3 times; previous process killed" in notes
     assert "KeyError: 'url'" in notes
-
-
-def test_a_timeout_suggests_reloading_only_a_package_that_has_raised(library):
-    library.write_text("names = ['a']\ndef claim(): names.pop()")
-    assert "reload=" not in notes_after("import courier; from courier import absent", restart=True)
-    assert "world.host or host.spawn, from reload=['courier']" in notes_after(
-        "import click, courier; courier.claim()", restart=True
-    )
-
-
-IN_A_GROUP = "async def main():\n    async with asyncio.TaskGroup():\n        assert 1 == 2" + RUN
-
-
-@pytest.mark.parametrize(
-    ("source", "is_advised"),
-    [
-        ("time.sleep(99)", False),  # the test's own assertion fails
-        ("assert 1 == 2", False),
-        ("courier.call(lambda: unittest.TestCase().assertEqual(1, 2))", False),
-        ("def work(): assert 1 == 2\nthreading.Thread(target=work).start()", False),
-        (IN_A_GROUP, False),
-        ("courier.claim()", True),
-        ("raise KeyError('sales')", True),
-    ],
-)
-def test_a_failed_assertion_suggests_reloading_only_the_package_that_has_it(library, source, is_advised):
-    library.write_text("def claim(): assert False, 'already claimed'\ndef call(function): function()")
-    Path("app.py").write_text(f"{IMPORTS}import courier, unittest\n{source}")
-    with pytest.raises((AssertionError, NodeFailed)) as failure, World() as world:
-        world.host("app", "app.py")
-        world.run_for(1)
-        raise AssertionError("a wrong result")
-    assert ("reload=" in "".join(failure.value.__notes__)) == is_advised
-
-
-def test_an_assertion_that_fails_at_a_restart_suggests_no_reloading(library):
-    library.write_text("starts = []")
-    Path("app.py").write_text(
-        f"{IMPORTS}import courier\nassert not courier.starts\ncourier.starts += [1]\ntime.sleep(99)"
-    )
-    with pytest.raises(NodeFailed) as failure, World() as world:
-        host = world.host("app", "app.py")
-        world.run_for(1)
-        host.kill()
-        host.restart()
-    assert "reload=" not in "".join(traceback.format_exception(failure.value))
 
 
 def test_the_terminal_and_the_report_list_the_programs():

@@ -129,7 +129,7 @@ def test_no_clean_up_of_a_process_runs_after_its_world(tmp_path):
     )
     test = (
         "import sys; sys.path.append('site-packages')\nimport telemetry\nfrom gossamer.sim import World\n"
-        "with World() as world: world.host('a', 'app.py').kill().remove()\n"
+        "with World() as world: world.host('a', 'app.py', share=['telemetry']).kill().remove()\n"
         "print(len(telemetry.kept)); telemetry.kept.clear()"
     )
     assert subprocess.check_output([sys.executable, "-c", test], cwd=tmp_path, text=True) == "2\n"
@@ -189,14 +189,6 @@ def test_a_file_lock_excludes_other_processes_until_its_holder_ends(call, seed):
             holders.discard(index)
             programs[index].kill().remove()
     assert min(map(turns.count, range(3))) > 5
-
-
-def test_a_failed_run_names_the_shared_packages_that_the_app_imports():
-    Path("app.py").write_text("import json, gossamer, click, prometheus_client\ndef f():\n    import msgspec\nf()")
-    with pytest.raises(KeyError, match=r"reload=\['msgspec'\]"), World() as world:
-        world.host("app", "app.py", share=["click"])
-        world.run_for(1)
-        raise KeyError("sales")
 
 
 @pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])

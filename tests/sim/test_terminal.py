@@ -91,14 +91,6 @@ def test_a_fault_outside_the_lines_of_the_app_is_described_without_a_gap():
     assert str(fault).endswith("reset worker after sending to redis")
 
 
-def test_adapted_drivers_are_not_suggested_for_reloading(monkeypatch):
-    for driver in ("psycopg", "psycopg2"):
-        monkeypatch.setitem(sys.modules, driver, json)
-    Path("app.py").write_text("import psycopg, psycopg2, msgspec\nraise KeyError")
-    with pytest.raises(NodeFailed, match=r"reload=\['msgspec'\]"), World() as world:
-        world.host("app", "app.py")
-
-
 def test_an_exit_handler_may_remove_the_folder_of_a_server_again():
     scratch = Scratch({})
     scratch.remove()

@@ -1,4 +1,4 @@
-"""Two installed packages hold a part of a reloaded one, and must stay shared. The test has patched the first.
+"""Two installed packages hold a part of a reloaded one, and must keep working. The test has patched the first.
 The second uses filelock, and can be imported only once in a process, as Hugging Face's `datasets` can."""
 
 import sys
