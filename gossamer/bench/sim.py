@@ -20,6 +20,7 @@ from hypothesis import strategies as st
 from gossamer import Agent, TaskContext
 from gossamer.bench.growth import cost
 from gossamer.bench.sim_http import http_echo
+from gossamer.bench.sim_restart import restarts
 from gossamer.bench.table import Line, show
 from gossamer.sim import World, converged
 from gossamer.sim.base.plan import Planned
@@ -212,7 +213,7 @@ def main() -> None:
     lines = [*under_faults(), hypothesised(5.0, 3), hypothesised(10.0, 5), skipped()]
     for nodes, (seconds, at_least) in SIZES.items():
         lines += written(nodes, seconds, at_least)
-    lines += http_echo() + grown() + large()
+    lines += http_echo() + restarts() + grown() + large()
     show("sim", lines, ["all by CPU time of one core; in the meshes without faults each node writes once a second"])
 
 
