@@ -33,6 +33,7 @@ class OwnModules:
         self._claimed = {*map(package_of, app.reloaded)}  # the packages whose copies in the test are hidden
         # What the last look at the test's ``sys.modules`` has found. It is repeated only when their number changes.
         self._of_test: set[str] = set()
+        self._by_package: dict[str, list[str]] = {}
         self._to_hide: list[str] = []
         self._shared_parts: list[str] = []  # the shared modules of packages that are loaded anew
         self._size = 0  # of ``sys.modules`` in this turn, unless the process has imported something
@@ -84,12 +85,10 @@ class OwnModules:
         if package in self._claimed:
             return
         self._claimed.add(package)
-        if package not in self._of_test or self._reloads_package(package):
-            prefix = f"{package}."
-            if names := [name for name in self._of_test if name == package or name.startswith(prefix)]:
-                self.leave()
-                self._sort_out(names)
-                self.enter()
+        if package in self._by_package and (package not in self._of_test or self._reloads_package(package)):
+            self.leave()
+            self._sort_out(self._by_package[package])
+            self.enter()
 
     def on_load(self, spec: ModuleSpec) -> bool:
         """During a turn, before a module is loaded: return whether the process keeps it for itself."""
@@ -137,6 +136,8 @@ class OwnModules:
         """Between turns: find the modules to hide among those that the test has imported since the last call."""
         new = sys.modules.keys() - self._of_test
         self._of_test = {*sys.modules}
+        for name in new:
+            self._by_package.setdefault(package_of(name), []).append(name)
         if not self.app.keeps_imported:
             # The project's packages are hidden from the start, since frameworks look them up without an import.
             specs = (spec_of(sys.modules[name]) for name in new - sys.stdlib_module_names if "." not in name)

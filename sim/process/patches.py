@@ -21,21 +21,22 @@ def origin_of(value: Any) -> str:
 
 def copy_patches(of_test: ModuleType, module: ModuleType, is_test: Callable[[str], bool]) -> None:
     """Copy the mocks, and what the test's own modules define, from the globals and the classes of the test's copy."""
+    fresh = globals_of(module)
 
     def is_patch(value: Any) -> bool:
         if type(value) is FunctionType and "mock" in vars(value):  # made by ``autospec``
-            value = value.mock
+            value = vars(value)["mock"]
         origin = origin_of(value)
-        return origin in ("unittest.mock", "mock.mock") or is_test(origin)
+        # The program may itself be a module of the test.
+        return origin in ("unittest.mock", "mock.mock") or (is_test(origin) and origin != fresh.get("__name__"))
 
-    fresh = globals_of(module)
     for name, value in [*globals_of(of_test).items()]:
         if name not in fresh or name.startswith("__"):
             continue
         if is_patch(value):
             fresh[name] = value
         elif all(
-            issubclass(type(kind), type) and origin_of(kind) == fresh["__name__"] for kind in (value, fresh[name])
+            issubclass(type(kind), type) and origin_of(kind) == fresh.get("__name__") for kind in (value, fresh[name])
         ):
             for attribute, member in [*vars(value).items()]:
                 if is_patch(member) and hasattr(fresh[name], attribute):

@@ -142,6 +142,13 @@ def test_an_installed_package_is_loaded_anew_if_it_is_pure_or_named(installed, i
     assert lines_of_two_starts("server", **options) == ["1 real real", f"{second} real real"]
 
 
+def test_a_module_of_the_test_is_loaded_anew_if_it_is_named_as_the_program(installed):
+    (installed.parent / "test_store.py").write_text(STORE)
+    main = importlib.import_module("test_store").main
+    assert lines_of_two_starts("test_store:main") == ["1 real real"] * 2
+    assert lines_of_two_starts(main) == ["1 real real", "2 real real"]
+
+
 def test_an_installed_function_is_loaded_anew(installed):
     assert lines_of_two_starts(write_store(installed, is_native=True).main) == ["1 real real"] * 2
 
