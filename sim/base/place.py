@@ -7,10 +7,9 @@ import os
 import sys
 import sysconfig
 import traceback
-from contextlib import suppress
+from collections.abc import Collection
 from pathlib import Path
 from types import CodeType, FrameType
-from typing import Any
 
 from gossamer.sim.base.errors import NotSimulated, SimError
 
@@ -43,6 +42,17 @@ def where(error: BaseException) -> str:
         return kinds
     last = frames[-1]
     return f"{kinds} in {Path(last.filename).name}:{last.name}:{last.lineno}"
+
+
+def suspects_among(packages: Collection[str], error: BaseException) -> set[str]:
+    """Return the packages whose state may explain ``error``. A failed assertion points only to the one that has it."""
+    cause = _root_cause(error)
+    while isinstance(cause, BaseExceptionGroup):
+        cause = cause.exceptions[0]
+    if not isinstance(cause, AssertionError):
+        return {*packages}
+    modules = [str(frame.f_globals.get("__name__")) for frame, _ in traceback.walk_tb(cause.__traceback__)]
+    return {*packages} & {module.partition(".")[0] for module in modules[-1:]}
 
 
 def is_shipped_scenario(file: str) -> bool:
@@ -95,11 +105,3 @@ def _is_under_test(file: str) -> bool:
 def is_of_library(file: str) -> bool:
     """Whether ``file`` belongs to Python, an installed package or gossamer, rather than to the program under test."""
     return file.startswith(_LIBRARY) or "site-packages" in file or "dist-packages" in file
-
-
-def globals_of(module: object) -> dict[str, Any]:
-    """The globals of any entry of ``sys.modules``. Unlike ``vars``, this does not load a lazy module."""
-    with suppress(AttributeError):
-        attributes: dict[str, Any] = object.__getattribute__(module, "__dict__")
-        return attributes
-    return {}

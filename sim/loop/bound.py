@@ -17,7 +17,7 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from gossamer.mesh.base.own_code import is_own_code
-from gossamer.sim.base.place import globals_of, is_of_library
+from gossamer.sim.base.place import is_of_library
 
 _IMMUTABLE = 1 << 8  # Py_TPFLAGS_IMMUTABLETYPE
 
@@ -117,3 +117,11 @@ def assign(owner: object, name: str, value: object) -> None:
         put(owner, name, value)
     else:
         setattr(owner, name, value)
+
+
+def globals_of(module: object) -> dict[str, Any]:
+    """The globals of any entry of ``sys.modules``. Unlike ``vars``, this does not load a lazy module."""
+    with suppress(AttributeError):
+        attributes: dict[str, Any] = object.__getattribute__(module, "__dict__")
+        return attributes
+    return {}

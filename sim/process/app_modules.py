@@ -16,7 +16,8 @@ from importlib.machinery import EXTENSION_SUFFIXES, ModuleSpec
 from pathlib import Path
 
 from gossamer.sim.base.forks import repeat_in_parent
-from gossamer.sim.base.place import globals_of, is_of_library
+from gossamer.sim.base.place import is_of_library
+from gossamer.sim.loop.bound import globals_of
 
 _ALWAYS_SHARED = ("gossamer", "__main__", "__mp_main__")
 _STDLIB = sysconfig.get_path("stdlib")

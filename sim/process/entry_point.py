@@ -19,7 +19,8 @@ from pathlib import Path
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple, TypeAlias
 
-from gossamer.sim.base.place import globals_of, is_of_library
+from gossamer.sim.base.place import is_of_library
+from gossamer.sim.loop.bound import globals_of
 from gossamer.sim.process.app_modules import AppModules, calling_modules, file_of, package_of, spec_of
 from gossamer.sim.process.bytecode import code_of
 from gossamer.sim.process.patches import origin_of

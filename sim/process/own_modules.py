@@ -13,7 +13,8 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any
 
-from gossamer.sim.base.place import globals_of, is_of_library
+from gossamer.sim.base.place import is_of_library
+from gossamer.sim.loop.bound import globals_of
 from gossamer.sim.process.app_modules import AppModules, file_of, is_installed, package_of, spec_of
 
 

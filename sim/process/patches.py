@@ -6,7 +6,7 @@ from collections.abc import Callable
 from types import FunctionType, MethodType, ModuleType
 from typing import Any
 
-from gossamer.sim.base.place import globals_of
+from gossamer.sim.loop.bound import globals_of
 
 
 def origin_of(value: Any) -> str:
