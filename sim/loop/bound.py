@@ -29,16 +29,20 @@ class References:
 
     def __init__(self) -> None:
         self._places: WeakKeyDictionary[ModuleType, list[Place]] = WeakKeyDictionary()
-        self._modules = 0  # the size of ``sys.modules`` at the last search
+        self._searched: tuple[set[int], int] = set(), 0  # the result of ``_state`` after the last search
 
     def changes(self, replacements: Mapping[int, Any]) -> Iterator[tuple[Any, str, Any]]:
         """Yield each place with its new value. ``replacements`` are by the id of their original."""
-        if len(sys.modules) != self._modules:  # the search takes milliseconds, so repeat it only after imports
-            self._modules = len(sys.modules)
+        if self._state() != self._searched:  # the search takes milliseconds, so repeat it only after imports
             self._search(replacements)
+            self._searched = self._state()
         for module, places in [*self._places.items()]:
             for owner, name in places:
                 yield from _change_of(module if owner is None else owner, name, replacements)
+
+    def _state(self) -> tuple[set[int], int]:
+        """The number tells that a module was freed, whose id a new one may have."""
+        return {*map(id, [*sys.modules.values()])}, len(self._places)
 
     def _search(self, originals: Collection[int]) -> None:
         for name, module in [*sys.modules.items()]:
