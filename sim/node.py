@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import os
 from collections.abc import Callable, Coroutine, Sequence
+from contextlib import nullcontext
+from pathlib import Path
 from typing import Any, Generic, Literal, Protocol
 
 from gossamer.mesh.base.simulated_process import SIMULATED, WORLD_SECRET
@@ -18,7 +21,9 @@ from gossamer.sim.machine.env import OwnEnv, SimEnv, settle_disk
 from gossamer.sim.machine.machine import Machine, Process
 from gossamer.sim.machine.network import Network
 from gossamer.sim.machine.storage import Fate, SimStorage
+from gossamer.sim.process.file_calls import using_files_of
 from gossamer.sim.process.libraries import adapt_libraries
+from gossamer.sim.process.open_files import OpenFiles
 from gossamer.sim.process.scheduler import Scheduler
 from gossamer.sim.program import Factory, P, detach_agents
 from gossamer.transport.identity import Suite
@@ -175,6 +180,16 @@ class SimNode(Generic[P]):
         assert self.process is not None
         return self.process
 
+    def path(self, name: str | os.PathLike[str]) -> Path:
+        """Return where the test finds the file that this machine knows as ``name``. It need not exist yet.
+
+        It is in a temporary folder, which is deleted when the world ends.
+        """
+        if self._world.loop.is_closed():
+            raise ValueError(f"the disk of {self.name} was closed with its world: read it inside `with World()`")
+        files = self.machine.files
+        return files.real_path(str(Path(files.folder.project, name)))
+
     # -- start and end -----------------------------------------------------------------------------------------------
 
     def _new_process(self, *, is_additional: bool = False) -> Process:
@@ -200,7 +215,8 @@ class SimNode(Generic[P]):
         if not self._options.keys() & {"secret", "open", "invite"}:
             env.default_secret = SECRET
         build = lambda: self._factory(self.name, env=env, data=self._data, **self._options)  # noqa: E731
-        self.node = process.context.run(build)
+        with nullcontext() if self._world.loop.is_running() else using_files_of(self._world.scheduler, process):
+            self.node = process.context.run(build)
         self._world.note(f"start {self.machine.epoch}", self.name)
         for callback in self._world.on_boot:
             callback(self)
@@ -235,7 +251,11 @@ class SimNode(Generic[P]):
         if disk in ("wiped", "replaced"):
             self._world.lost_disk(self, disk)  # before the wipe, so that checkers can still see what is lost
             self.machine.disk.wipe(keep_keys=disk == "wiped")
+            self.machine.files.wipe()
             self._world.count(f"disk.{disk}")
+        else:
+            losses = self.machine.files.cut_power(None if disk == "drawn" else Fate(disk))
+            self._world.count("files.damaged", len(losses))
 
     def kill(self) -> Fault:
         """Kill the process, like ``kill -9``. The kernel closes its connections, and no ``finally`` block runs."""
@@ -288,7 +308,9 @@ class SimNode(Generic[P]):
         process.alive = False
         # The disk is settled first, because ``process.end`` discards the list of unfinished writes.
         rng = self.machine.seed.stream(f"crash/{process.name}")
-        for fate, count in settle_disk(process, rng, fates).items():
+        with using_files_of(self._world.scheduler, process):
+            settled = settle_disk(process, rng, fates)
+        for fate, count in settled.items():
             self._world.count(f"disk.{fate.value}", count)
         process.end()
         self.machine.powered = not power
@@ -573,3 +595,4 @@ class _OwnNodes:
 async def _stop_program(program: Any, env: SimEnv) -> None:
     await program.stop()
     await env.close()
+    OpenFiles.of(env.process).flush()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import sqlite3
 from collections import Counter, deque
 from collections.abc import Iterable, Iterator
 from typing import Any
@@ -11,8 +13,20 @@ from gossamer.sim.machine.ambient import Logged
 from gossamer.sim.node import SimNode
 from gossamer.sim.program import app_of
 
+FILES_SHOWN_MAX = 5
+
 RECENT: deque[str] = deque(maxlen=100)  # the remarks of the last worlds, which the pytest plugin shows
 RECENT_FAULTS: deque[tuple[str, ...]] = deque(maxlen=100)  # the same for their faults
+RECENT_FILES: dict[str, str] = {}  # what the machines of the last world had written: advice, by absolute path
+
+
+def advice_on_files(error: BaseException) -> str:
+    """Return advice for a test that may have failed because it looked for a machine's file after the world's end."""
+    if isinstance(error, FileNotFoundError) and isinstance(error.filename, str):
+        return RECENT_FILES.get(os.path.realpath(error.filename), "")
+    if isinstance(error, sqlite3.OperationalError):  # it does not name its file
+        return "\n".join([*RECENT_FILES.values()][:FILES_SHOWN_MAX])
+    return ""
 
 
 def kinds_in_effect(faults: Iterable[Fault]) -> tuple[str, ...]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import os
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from random import Random
@@ -21,6 +22,7 @@ from gossamer.sim.base.sharing import Shared
 from gossamer.sim.loop.clock import Readings, WallClock
 from gossamer.sim.loop.loop import SimLoop
 from gossamer.sim.machine.file_system import FileSystem
+from gossamer.sim.machine.folder import Folder
 from gossamer.sim.machine.storage import Disk
 from gossamer.transport.base import Conduit
 
@@ -90,8 +92,9 @@ class Machine:
         self.clock = WallClock()
         self.readings = Readings()
         self.disk = Disk(seed.stream(f"disk/{name}"), trace)
-        self.files: FileSystem | None = None  # of a host
         self.shared = Shared()  # the real files and servers that it may use
+        folder = Folder(os.path.realpath("."), self.shared.paths, self.clock.read(0), lambda: self.clock.read(loop.now))
+        self.files = FileSystem(name, loop, folder, lambda: seed.stream(f"files/{name}"))
         self.powered = True
         self.epoch = 0  # processes started so far
         self.process: Process | None = None  # the current one of its first program, or the last

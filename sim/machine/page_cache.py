@@ -7,7 +7,9 @@ with the usual file systems of Linux (Pillai et al. 2014, "All File Systems Are 
 - ``fsync`` of a file stores its content, and its name if the file is new.
 - A rename or removal is stored by ``fsync`` of its folder. Until then, such changes are lost from the newest backwards.
 - New and removed folders are stored at once.
-- With write-back, a change is also stored once it is ``WRITE_BACK_NS`` old, with all later writes to the same file.
+- A change is also stored once it is ``WRITE_BACK_NS`` old, with all later writes to the same file.
+
+SQLite writes and syncs in C, so ``sim/process/sqlite.py`` reports which of its files a commit leaves unsynced.
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ from random import Random
 
 from gossamer.sim.machine.folder import Folder, is_below, status_of
 from gossamer.sim.machine.storage import Fate
+from gossamer.sim.machine.write_ahead_log import LogState, cut_log, read_state
 from gossamer.transport.base import SECOND
 
 WRITE_BACK_NS = 60 * SECOND  # Linux begins after 30 s (``vm.dirty_expire_centisecs``)
@@ -38,6 +41,7 @@ class _Inode:
     synced: bytes | None = None  # its content on the disk; None for a folder, or a file that a power cut leaves alone
     untruncated: int = 0  # its smallest size since the sync
     dirty_since: int | None = None  # the time of its first change since the sync, in ns
+    is_database: bool = False  # whether its unsynced changes are commits of SQLite
 
 
 @dataclass(eq=False, slots=True)
@@ -51,13 +55,21 @@ class _NameChange:
     at: int  # ns
 
 
+@dataclass(slots=True)
+class _Log:
+    """The write-ahead log of a database."""
+
+    state: LogState  # when it was last seen
+    dirty_since: int  # ns
+
+
 class PageCache:
     """The unsynced changes of one host.
 
     All paths are real ones, as ``Folder.locate`` returns them. Call its methods inside ``SimLoop.outside``.
     """
 
-    def __init__(self, folder: Folder, rng: Random, now: Callable[[], int]) -> None:
+    def __init__(self, folder: Folder, rng: Callable[[], Random], now: Callable[[], int]) -> None:
         self._now = now
         self._folder = folder
         self._rng = rng
@@ -65,6 +77,12 @@ class PageCache:
         self._inodes: dict[int, _Inode] = {}  # by inode number
         self._changes: list[_NameChange] = []  # oldest first
         self._databases: set[str] = set()  # SQLite's files, which a power cut leaves alone
+        self._logs: dict[str, _Log] = {}  # those with commits that may not be synced, by their database
+
+    @property
+    def is_clean(self) -> bool:
+        """Whether a power cut has nothing to lose."""
+        return not (self._inodes or self._changes or self._logs)
 
     # -- what programs do --------------------------------------------------------------------------------------------
 
@@ -129,6 +147,7 @@ class PageCache:
     def _replacing(self, real: str, call: Callable[[], object]) -> Callable[[Sequence[Fate]], object]:
         """Make a call that removes or replaces the file ``real``. Returns a function that restores the file."""
         self._folder.fill(real)
+        self._folder.detach(real)
         status = status_of(real)
         restore: Callable[[Sequence[Fate]], object] = lambda _: None  # noqa: E731
         if status is not None and stat.S_ISLNK(status.st_mode):
@@ -153,18 +172,50 @@ class PageCache:
         for number in self._inodes:
             self.sync(number)
         self._changes.clear()
+        self._logs.clear()
 
     def store_name(self, *paths: str) -> None:
         """These names change in a way that is stored at once. So their earlier changes cannot be undone any more."""
         self._store(lambda change: _overlap(change.paths, paths))
 
-    def leave_to_database(self, real: str) -> None:
-        """Exempt a database from power cuts, since SQLite syncs it at each commit."""
+    # -- what SQLite does --------------------------------------------------------------------------------------------
+
+    def open_database(self, real: str) -> None:
+        """From now on, a power cut takes only commits that SQLite has not synced from this file."""
         self.is_used = True
-        self._databases.add(real)
         self.store_name(real, f"{real}-journal", f"{real}-wal", f"{real}-shm")
+        if status_of(real) is None or not self._inode(real).is_database:
+            self.sync_database(real)
+
+    def before_unsynced_commit(self, real: str, *, may_skip_all_syncs: bool) -> None:
+        """Remember what is on the disk, before a statement whose commit may leave the log or all files unsynced."""
+        log = self._logs.get(real)
+        if log is None or self._is_written_back(log.dirty_since):
+            state = read_state(real)
+            self._logs[real] = _Log(state._replace(synced=state.frames), self._now())
+        if may_skip_all_syncs and status_of(real) is not None:
+            self._databases.discard(real)
+            self._inode(real).is_database = True
+            self.before_write(real)
+
+    def sync_database(self, real: str) -> None:
+        """Record that SQLite has synced the main file of a database."""
+        self._databases.add(real)
         if status_of(real) is not None:
-            self._inode(real).synced = None
+            inode = self._inode(real)
+            inode.synced = None
+            inode.is_database = False
+
+    def sync_log(self, real: str) -> None:
+        """Record that SQLite has synced the log of a database."""
+        self._logs.pop(real, None)
+
+    def has_unsynced_log(self, real: str) -> bool:
+        """Whether the log of a database has commits to lose. Call this before its process loses its connections."""
+        if (log := self._logs.get(real)) is None:
+            return False
+        log.state = read_state(real).after(log.state)
+        return log.state.synced < log.state.frames and not self._is_written_back(log.dirty_since)
 
     # -- the power cut -----------------------------------------------------------------------------------------------
 
@@ -181,16 +232,26 @@ class PageCache:
                 loss = self._damage(paths[number], inode, fates)
                 if loss:
                     losses.append(loss)
-        count = len(self._changes)
-        kept_by_fate = {Fate.LOST: 0, Fate.TORN: self._rng.randint(0, count), Fate.KEPT: count}
-        kept = kept_by_fate[self._rng.choice(fates)]
+        for real, log in self._logs.items():
+            if self.has_unsynced_log(real) and status_of(f"{real}-wal") is not None:
+                frames = self._draw_kept(log.state.synced, log.state.frames, fates)
+                if frames < log.state.frames:
+                    cut_log(real, log.state, frames)
+                    losses.append(f"{self._name(real)} has lost its last commits, because its log was not synced")
+        kept = self._draw_kept(0, len(self._changes), fates)
         for change in reversed(self._changes[kept:]):
             change.undo(fates)
             losses.append(f"{change.text} is undone, because its folder was not synced")
         self.clear()
         return losses
 
+    def _draw_kept(self, least: int, most: int, fates: Sequence[Fate]) -> int:
+        """Draw how many of a sequence of changes have reached the disk."""
+        kept_by_fate = {Fate.LOST: least, Fate.TORN: self._rng().randint(least, most), Fate.KEPT: most}
+        return kept_by_fate[self._rng().choice(fates)]
+
     def clear(self) -> None:
+        self._logs.clear()
         self._inodes.clear()
         self._changes.clear()
         self._databases.clear()
@@ -208,13 +269,13 @@ class PageCache:
         """Draw the content that a file has after the power cut. A torn file has a prefix of its new bytes."""
         if inode.synced is None or inode.synced == written or self._is_written_back(inode.dirty_since):
             return written
-        fate = self._rng.choice(fates)
+        fate = self._rng().choice(fates)
         if fate is not Fate.TORN:
             return inode.synced if fate is Fate.LOST else written
         # A truncation has reached the disk. The new bytes have overwritten what it left, up to a random position.
         old = inode.synced[: inode.untruncated]
         same = len(old) if written.startswith(old) else len(os.path.commonprefix([old, written]))  # noqa: RUF071
-        share = 0.0 if self._rng.random() < EMPTY_CHANCE else self._rng.random()
+        share = 0.0 if self._rng().random() < EMPTY_CHANCE else self._rng().random()
         end = same + int(share * (len(written) - same))
         return written[:end] + old[end:]
 

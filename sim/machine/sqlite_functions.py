@@ -8,12 +8,10 @@ import time
 from functools import cache, partial
 from typing import Any
 
-from gossamer.sim.loop.redirect import copy_of
-
 # For each function, the position of the argument that may be "now".
 _TIME_ARGUMENT = {"date": 0, "time": 0, "datetime": 0, "julianday": 0, "unixepoch": 0, "strftime": 1}
 _KEYWORDS = {"current_date": "date", "current_time": "time", "current_timestamp": "datetime"}
-_connect = copy_of(sqlite3.connect)
+_initialize = sqlite3.Connection.__init__  # the real one, which a world replaces
 
 
 def simulate_functions(connection: sqlite3.Connection) -> None:
@@ -30,7 +28,8 @@ def simulate_functions(connection: sqlite3.Connection) -> None:
 @cache
 def _calculator() -> sqlite3.Connection:
     """A connection that still has SQLite's own functions."""
-    connection: sqlite3.Connection = _connect(":memory:", check_same_thread=False)
+    connection = sqlite3.Connection.__new__(sqlite3.Connection)
+    _initialize(connection, ":memory:", check_same_thread=False)
     return connection
 
 

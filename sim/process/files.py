@@ -1,7 +1,7 @@
 """Simulates opening, writing, syncing and locking files. A process waits for a lock or a slow disk in virtual time.
 
-Each function with ``@stand_in`` replaces one of Python's (``stand_ins.py``). The I/O itself is real. It goes to the
-host's own folder, and is recorded in its ``PageCache``, so that a power cut can lose what was not synced.
+Each function with ``@file_stand_in`` replaces one of Python's. The I/O itself is real. It goes to the
+machine's own folder, and is recorded in its ``PageCache``, so that a power cut can lose what was not synced.
 """
 
 from __future__ import annotations
@@ -19,17 +19,18 @@ from importlib import import_module
 from importlib.util import find_spec
 from typing import Any
 
-from gossamer.sim.machine.ambient import REPLACEMENTS
+from gossamer.sim.machine.file_system import refuse_if_private
 from gossamer.sim.machine.folder import status_of
 from gossamer.sim.machine.machine import Machine, Process
-from gossamer.sim.machine.unsimulated import FILES
-from gossamer.sim.process.open_files import Descriptor, OpenFiles, raw_of
+from gossamer.sim.process.file_calls import Unscheduled, allow_new_constructor, file_stand_in
+from gossamer.sim.process.open_files import Descriptor, OpenFiles
 from gossamer.sim.process.paths import (
     Target,
     changing,
-    files_with_disk,
     in_real_world,
     locate,
+    names_a_folder,
+    own_files,
     touch,
     without_real_time,
 )
@@ -42,37 +43,62 @@ LOCK_POLL_S = 0.01
 LOCKING_TRIES = 10  # tries of ``msvcrt.locking``, a second apart
 SHOWN_BYTES_MAX = 120  # how much of a write the report shows
 _LOCKS: Any = import_module("fcntl" if find_spec("fcntl") else "msvcrt")
-_WRITES = os.O_WRONLY | os.O_RDWR | os.O_CREAT
+_WRITES = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 _EXCLUSIVE = os.O_CREAT | os.O_EXCL
 _NO_FOLLOW = getattr(os, "O_NOFOLLOW", 0)
 _SYNCED = getattr(os, "O_SYNC", 0) | getattr(os, "O_DSYNC", 0)
 
 
-def _host(scheduler: Scheduler) -> Process | None:
-    process = scheduler.process
-    return process if process is not None and process.is_hosted else None
-
-
 # -- opening -----------------------------------------------------------------------------------------------------------
 
 
-@stand_in(io, "open")  # which is also the built-in ``open``
-def _open(scheduler: Scheduler, original: Function, file: Any, *args: Any, **options: Any) -> Any:
-    """Make ``open`` go through the replaced ``os.open``, and track the file so that a crash can drop its buffer."""
-    if (process := scheduler.process) is None:
-        return original(file, *args, **options)
-    if options.get("opener") is None and len(args) < 7:  # ``opener`` may also be given as the eighth argument
-        options["opener"] = partial(os.open, mode=0o666)
-    opened = original(file, *args, **options)
-    files = OpenFiles.of(process)
-    if raw_of(opened).closefd:
-        files.bare.discard(opened.fileno())
-    if process.is_hosted and (opened.writable() or opened.fileno() in files.descriptors):
-        files.objects[opened] = None
+@file_stand_in(io, "open")  # which is also the built-in ``open``
+def _open(scheduler: Scheduler, original: Function, *args: Any, **options: Any) -> Any:
+    opened = original(*args, **options)
+    if scheduler.process is not None:
+        _track(scheduler.process, opened)
     return opened
 
 
-@stand_in(os, "open")
+def _check_file_of_test(_: object, file: object = None, mode: object = "r", *args: object, **options: object) -> None:
+    __tracebackhide__ = True
+    refuse_if_private(file, only_reads="r" in str(mode))
+
+
+def _check_path_of_test(path: object, flags: int, *_: object, dir_fd: int | None = None, **options: object) -> None:
+    __tracebackhide__ = True
+    if dir_fd is None:
+        refuse_if_private(path, only_reads=not flags & os.O_CREAT)
+
+
+allow_new_constructor(io.FileIO)
+
+
+@file_stand_in(io.FileIO, "__init__", for_test=_check_file_of_test)  # ``open`` calls it too
+def _open_raw(
+    scheduler: Scheduler, original: Function, raw: Any, file: Any, mode: str = "r", closefd: bool = True,
+    opener: Any = None,
+) -> None:  # fmt: skip
+    """Go through the replaced ``os.open``."""
+    if (process := scheduler.process) is None:
+        original(raw, file, mode, closefd, opener)
+        return
+    original(raw, file, mode, closefd, opener or partial(os.open, mode=0o666))
+    if closefd:
+        OpenFiles.of(process).bare.discard(raw.fileno())
+    _track(process, raw)
+
+
+def _track(process: Process, file: Any) -> None:
+    """Track a file object, so that a crash can drop its buffer. A spawned node leaves shared files open."""
+    files = OpenFiles.of(process)
+    entry = files.descriptors.get(file.fileno())
+    is_own = entry is not None and entry.is_own
+    if is_own or (process.is_hosted and (file.writable() or entry is not None)):
+        files.objects[file] = None
+
+
+@file_stand_in(os, "open", for_test=_check_path_of_test)
 def _open_descriptor(
     scheduler: Scheduler, original: Function, path: Any, flags: int, mode: int = 0o777, *, dir_fd: int | None = None
 ) -> int:
@@ -80,7 +106,8 @@ def _open_descriptor(
         descriptor: int = original(path, flags, mode, dir_fd=dir_fd)
         return descriptor
     is_exclusive = flags & _EXCLUSIVE == _EXCLUSIVE
-    target = locate(scheduler, path, dir_fd, follow=not (flags & _NO_FOLLOW or is_exclusive))
+    follow = not (flags & _NO_FOLLOW or is_exclusive) or names_a_folder(path)
+    target = locate(scheduler, path, dir_fd, follow=follow, use="write" if flags & _WRITES else "read")
     call = "truncate" if flags & os.O_TRUNC else "open"
     # No fault strikes at a read. Libraries read files once to fill their caches, so the first run would differ.
     with changing(scheduler, call, target) if flags & _WRITES else nullcontext():
@@ -90,8 +117,6 @@ def _open_descriptor(
         for neighbour in {process, *process.machine.processes}:
             OpenFiles.of(neighbour).forget(descriptor)
         _add_descriptor(OpenFiles.of(process), descriptor, target, flags)
-        if process.machine.files is None and target.is_data and REPLACEMENTS.running is not None:
-            REPLACEMENTS.running.on_unsimulated(FILES, target.name)
         if is_changed:
             touch(scheduler, descriptor)
     return descriptor
@@ -125,9 +150,9 @@ def _add_descriptor(files: OpenFiles, descriptor: int, target: Target, flags: in
         files.mappable[status.st_ino] = None
 
 
-@stand_in(os, "close")
+@file_stand_in(os, "close")
 def _close(scheduler: Scheduler, original: Function, fd: int) -> None:
-    files = files_with_disk(scheduler)
+    files = own_files(scheduler)
     if files is not None and fd in files.bare:
         files.bare.remove(fd)
         if files.is_abandoned:
@@ -135,10 +160,10 @@ def _close(scheduler: Scheduler, original: Function, fd: int) -> None:
     original(fd)
 
 
-@stand_in(os, "fstat")
+@file_stand_in(os, "fstat")
 def _status(scheduler: Scheduler, original: Function, fd: int) -> os.stat_result:
     status: os.stat_result = original(fd)
-    files = files_with_disk(scheduler)
+    files = own_files(scheduler)
     entry = None if files is None else files.descriptors.get(fd)
     is_own = entry is not None and entry.is_own and os.path.samestat(entry.status, status)
     return without_real_time(status) if is_own else status
@@ -158,8 +183,8 @@ def _machine(scheduler: Scheduler) -> Machine:
     return scheduler.process.machine
 
 
-@stand_in(io.FileIO, "write")
-@stand_in(os, "write", "pwrite", "writev", "sendfile")
+@file_stand_in(io.FileIO, "write")
+@file_stand_in(os, "write", "pwrite", "writev", "sendfile")
 def _write(scheduler: Scheduler, original: Function, file: Any, /, *args: Any, **options: Any) -> Any:
     """Write without ever blocking, because the file's buffer holds a real lock during this call."""
     if (entry := _entry(scheduler, file)) is None:
@@ -175,12 +200,13 @@ def _write(scheduler: Scheduler, original: Function, file: Any, /, *args: Any, *
     if count:
         start = f": {bytes(args[0][:SHOWN_BYTES_MAX])!r}" if isinstance(args[0], bytes | memoryview) else ""
         scheduler.report("file", f"write {count} bytes to {entry.name}{start}")
+    if count and entry.is_own:
         scheduler.after_call("write", may_pause=False)
     return count
 
 
-@stand_in(io.FileIO, "truncate")
-@stand_in(os, "ftruncate")
+@file_stand_in(io.FileIO, "truncate")
+@file_stand_in(os, "ftruncate")
 def _truncate(scheduler: Scheduler, original: Function, file: Any, /, *size: int | None) -> Any:
     entry = _entry(scheduler, file)
     if entry is not None and entry.is_own:
@@ -188,20 +214,17 @@ def _truncate(scheduler: Scheduler, original: Function, file: Any, /, *size: int
     result = original(file, *size)
     if entry is not None:
         length = os.fstat(descriptor_of(file)).st_size
-        disk = _machine(scheduler).files
-        if entry.is_own and disk is not None:
-            disk.cache.truncated(entry.status.st_ino, length)
-            touch(scheduler, descriptor_of(file))
         scheduler.report("file", f"truncate {entry.name} to {length} bytes")
-        scheduler.after_call("truncate", may_pause=False)
+        if entry.is_own:
+            _machine(scheduler).files.cache.truncated(entry.status.st_ino, length)
+            touch(scheduler, descriptor_of(file))
+            scheduler.after_call("truncate", may_pause=False)
     return result
 
 
 def _before_change(scheduler: Scheduler, entry: Descriptor) -> None:
-    disk = _machine(scheduler).files
-    if disk is not None:
-        with scheduler.loop.outside():
-            disk.cache.before_change(entry.status.st_ino)
+    with scheduler.loop.outside():
+        _machine(scheduler).files.cache.before_change(entry.status.st_ino)
 
 
 def _raise_injected_fault(scheduler: Scheduler) -> None:
@@ -211,6 +234,8 @@ def _raise_injected_fault(scheduler: Scheduler) -> None:
 
 def wait_for_disk(process: Process) -> None:
     """Take the time that ``slow_disk`` adds."""
+    if Unscheduled.active is not None:
+        return
     if delay_ns := process.machine.slowness(process.stream("files")):
         time.sleep(delay_ns / 1e9)
 
@@ -218,22 +243,24 @@ def wait_for_disk(process: Process) -> None:
 # -- syncing -----------------------------------------------------------------------------------------------------------
 
 
-@stand_in(os, "fsync", "fdatasync")
+@file_stand_in(os, "fsync", "fdatasync")
 def _sync(scheduler: Scheduler, original: Function, fd: Any) -> None:
     if (process := scheduler.process) is None:
         original(fd)
         return
     entry = _entry(scheduler, fd)
+    text = "fsync" if entry is None else f"fsync {entry.name}"
+    if entry is not None and not entry.is_own:
+        original(fd)
+        scheduler.report("file", text)
+        return
     scheduler.before_call("fsync")
     # The real call would only take time. A descriptor from ``os.dup`` has no entry, but its inode is known.
-    if process.machine.files is not None and (entry is None or entry.is_own):
-        inode = os.fstat(descriptor_of(fd)).st_ino
-        _raise_injected_fault(scheduler)
-        wait_for_disk(process)
-        _store(scheduler, inode)
-    else:
-        original(fd)
-    scheduler.report("file", "fsync" if entry is None else f"fsync {entry.name}")
+    inode = os.fstat(descriptor_of(fd)).st_ino
+    _raise_injected_fault(scheduler)
+    wait_for_disk(process)
+    _store(scheduler, inode)
+    scheduler.report("file", text)
     scheduler.after_call("fsync")
 
 
@@ -242,15 +269,15 @@ def _store(scheduler: Scheduler, inode: int) -> None:
     machine = _machine(scheduler)
     if machine.disk.lying:
         machine.disk.on_lie()
-    elif machine.files is not None:
+    else:
         with scheduler.loop.outside():
             machine.files.cache.sync(inode)
 
 
-@stand_in(os, "sync")
+@file_stand_in(os, "sync")
 def _sync_all(scheduler: Scheduler, original: Function) -> None:
-    files = files_with_disk(scheduler)
-    if files is None or files.disk is None:
+    files = own_files(scheduler)
+    if files is None:
         original()
         return
     disk = _machine(scheduler).disk
@@ -261,10 +288,10 @@ def _sync_all(scheduler: Scheduler, original: Function) -> None:
         files.disk.cache.sync_all()
 
 
-@stand_in(mmap.mmap, "flush")
+@file_stand_in(mmap.mmap, "flush")
 def _sync_mapping(scheduler: Scheduler, original: Function, *args: Any, **options: Any) -> Any:
     """Sync every file that the process could have mapped, since a mapping does not reveal its file."""
-    if (files := files_with_disk(scheduler)) is not None:
+    if (files := own_files(scheduler)) is not None:
         for inode in files.mappable:
             _store(scheduler, inode)
     return original(*args, **options)
@@ -274,8 +301,8 @@ def _sync_mapping(scheduler: Scheduler, original: Function, *args: Any, **option
 
 
 def _note_lock(scheduler: Scheduler, descriptor: int, unlock: Callable[[], object], *, is_held: bool) -> None:
-    """Record that a host has taken or released a file lock. ``unlock`` is called if its process ends with it."""
-    process = _host(scheduler)
+    """Record that a process has taken or released a file lock. ``unlock`` is called if it ends with it."""
+    process = scheduler.process
     if process is not None and process.alive:
         locked = OpenFiles.of(process).locked
         if is_held:

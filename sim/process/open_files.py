@@ -23,7 +23,7 @@ class Descriptor(NamedTuple):
     name: str  # for the report
     flags: int
     status: os.stat_result
-    is_own: bool  # it is on the host's disk
+    is_own: bool  # it is on the machine's disk
 
 
 class RecordLock(NamedTuple):
@@ -39,14 +39,15 @@ class RecordLock(NamedTuple):
 class OpenFiles:
     def __init__(self, process: Process) -> None:
         self.disk = process.machine.files
-        self.directory = "" if self.disk is None else self.disk.folder.project
+        self.directory = self.disk.folder.project
         self.objects: WeakKeyDictionary[Any, None] = WeakKeyDictionary()  # results of ``open``
         self.streams: WeakKeyDictionary[Any, None] = WeakKeyDictionary()  # those that write to a simulated descriptor
         self.descriptors: dict[int, Descriptor] = {}
-        self.bare: set[int] = set()  # descriptors on the host's disk from ``os.open``, which no file object closes
+        self.bare: set[int] = set()  # descriptors on the machine's disk from ``os.open``, which no file object closes
         self.mappable: dict[int, None] = {}  # inode numbers of the files that it has opened to read and write
         self.locked: dict[int, tuple[os.stat_result, Callable[[], object]]] = {}  # by descriptor, with its release
         self.records: list[RecordLock] = []
+        self.is_flushed = False  # whether the process exits in order, and so closes its files itself
         self.is_abandoned = False  # whether the process has ended
         process.on_end[self._abandon] = None
 
@@ -75,6 +76,7 @@ class OpenFiles:
 
     def flush(self) -> None:
         """Flush all open files, as Python does when a program exits."""
+        self.is_flushed = True
         for file in [*self.objects, *self.streams]:
             with suppress(OSError, ValueError):
                 file.flush()

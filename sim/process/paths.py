@@ -1,15 +1,15 @@
-"""Replaces the functions of ``os`` that take a path, to redirect a host with a disk to its private folder.
+"""Replaces the functions of ``os`` that take a path, to redirect each machine to its private copy of the files.
 
-``open``, ``pathlib``, ``shutil`` and ``tempfile`` are built on them. A call that changes a file is also a place at
-which a fault may strike, if the host has a disk.
+``open``, ``pathlib``, ``shutil`` and ``tempfile`` are built on them. A call that changes a file on the machine's disk
+is also a place at which a fault may strike.
 """
 
 from __future__ import annotations
 
-import dbm
 import errno
 import importlib.machinery
 import os
+import re
 import ssl
 import stat
 import sys
@@ -17,22 +17,40 @@ import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
+from importlib.util import find_spec
+from pathlib import Path
 from types import BuiltinFunctionType
-from typing import Any, NamedTuple, Self, cast
+from typing import Any, Literal, NamedTuple, Self, cast
 
+from gossamer.sim.base.errors import NotSimulated
 from gossamer.sim.base.place import is_of_library
-from gossamer.sim.machine.ambient import REPLACEMENTS
 from gossamer.sim.machine.file_system import FileSystem
+from gossamer.sim.machine.folder import is_data, is_of_kernel, status_of
 from gossamer.sim.machine.machine import Process
-from gossamer.sim.machine.unsimulated import is_data
 from gossamer.sim.process.bytecode import code_of
+from gossamer.sim.process.file_calls import file_stand_in
 from gossamer.sim.process.open_files import OpenFiles
 from gossamer.sim.process.pids import real_proc_path
 from gossamer.sim.process.scheduler import Scheduler
-from gossamer.sim.process.stand_ins import Function, stand_in
+from gossamer.sim.process.stand_ins import Function, is_on_host
 
 # These functions act on a symbolic link itself, and not on its target.
-_NEVER_FOLLOW = ("lstat", "readlink", "lchown", "lchmod", "mkfifo", "_path_islink", "_path_lexists")
+_NEVER_FOLLOW = (
+    "lstat",
+    "readlink",
+    "lchown",
+    "lchmod",
+    "lchflags",
+    "mkfifo",
+    "mknod",
+    "_path_islink",
+    "_path_lexists",
+)
+_READS = ("stat", "statx", "lstat", "access", "readlink", "statvfs", "pathconf", "getxattr", "listxattr")
+_CHANGES = ("chmod", "lchmod", "chown", "lchown", "chflags", "lchflags", "utime", "setxattr", "removexattr")
+_OPEN_DESCRIPTOR = re.compile(r"/dev/std(in|out|err)|/(dev|proc/self)/fd/\d+")
+
+Use = Literal["read", "write", "change"]  # "write" opens the file for writing, and "change" is any other change
 
 
 class Target(NamedTuple):
@@ -41,12 +59,12 @@ class Target(NamedTuple):
     given: Any  # the path or descriptor that the program has passed
     real: Any  # what the real function gets instead, with ``dir_fd``
     dir_fd: int | None = None
-    path: str = ""  # absolute, as a host with a disk knows it
+    path: str = ""  # absolute, as the machine knows it
     disk: FileSystem | None = None  # if the file is on one
 
     @property
     def name(self) -> str:
-        """The file's name in warnings and reports."""
+        """The file's name in reports."""
         return os.fsdecode(self.given) if self.disk is None else self.disk.folder.name_of(self.real)
 
     @property
@@ -55,30 +73,51 @@ class Target(NamedTuple):
         return self.disk is not None or (not isinstance(self.given, int) and is_data(os.fsdecode(self.given)))
 
 
-def files_with_disk(scheduler: Scheduler) -> OpenFiles | None:
-    """Return the open files of the calling process, if its machine has a disk."""
+def own_files(scheduler: Scheduler) -> OpenFiles | None:
+    """Return the open files of the calling process, or ``None`` for a coroutine of the test."""
     process = scheduler.process
-    return None if process is None or process.machine.files is None else OpenFiles.of(process)
+    return None if process is None else OpenFiles.of(process)
 
 
-def locate(scheduler: Scheduler, path: Any, dir_fd: int | None = None, *, follow: bool = True) -> Target:
+def locate(
+    scheduler: Scheduler, path: Any, dir_fd: int | None = None, *, follow: bool = True, use: Use = "read"
+) -> Target:
     """Translate a path of the calling process to the real file."""
     given = os.fspath(path) if isinstance(path, os.PathLike) else path
-    files = files_with_disk(scheduler)
-    if files is None or files.disk is None or not given or not isinstance(given, str | bytes):
+    files = own_files(scheduler)
+    if files is None or not given or not isinstance(given, str | bytes):
         return Target(given, given, dir_fd)
     start = files.directory
     if dir_fd is not None and not os.path.isabs(given):
-        if (folder := files.find(dir_fd)) is None:
-            return Target(given, given, dir_fd)
-        start = folder.path
+        start = _path_of_descriptor(scheduler, files, dir_fd)
     absolute = real_proc_path(scheduler, os.path.join(start, os.fsdecode(given)))
     with in_real_world(scheduler, Target(given, given)):
-        real = files.disk.folder.locate(absolute, follow=follow)
+        real = files.disk.folder.locate(absolute, follow=follow, claim=use != "read")
+        if use != "read" and is_of_kernel(real) and not (use == "write" and _is_stream(real)):
+            raise PermissionError(errno.EACCES, "a simulated program cannot change the real machine's kernel", given)
     if not files.disk.folder.owns(real):
         return Target(given, real, None, absolute)
     note_use(scheduler.process, real)
     return Target(given, real, None, absolute, files.disk)
+
+
+def _is_stream(real: str) -> bool:
+    """Whether a file of the kernel is one such as ``/dev/null``, which stores nothing."""
+    if os.name == "nt" or _OPEN_DESCRIPTOR.fullmatch(real):
+        return True
+    return Path(real).is_char_device()
+
+
+def _path_of_descriptor(scheduler: Scheduler, files: OpenFiles, descriptor: int) -> str:
+    """Return the absolute path by which the process knows an open file or folder."""
+    with scheduler.loop.outside():
+        status = os.fstat(descriptor)
+        with suppress(OSError):  # Linux knows it after a rename too
+            return files.disk.folder.path_of(os.readlink(f"/proc/self/fd/{descriptor}"))
+    for entry in reversed(files.descriptors.values()):  # ``os.dup`` gives a file another number
+        if os.path.samestat(entry.status, status):
+            return entry.path
+    raise NotSimulated(f"the program did not open the descriptor {descriptor} by a path: pass the path instead")
 
 
 @contextmanager
@@ -97,22 +136,19 @@ def in_real_world(scheduler: Scheduler, *targets: Target) -> Iterator[None]:
 @contextmanager
 def changing(scheduler: Scheduler, call: str, *targets: Target) -> Iterator[None]:
     """Around a call that changes files: let faults strike before and after it, and list it in the report."""
-    if not any(target.is_data for target in targets):
-        yield
-        return
-    scheduler.before_call(call)
+    own = [target for target in targets if target.disk is not None]
+    if own:  # a crash here would tear a real file that the test shares
+        scheduler.before_call(call)
     yield
-    note_use(scheduler.process, *(target.real for target in targets if target.disk is not None))
-    warn_if_shared(*targets)
-    scheduler.report("file", f"{call} {' to '.join(target.name for target in targets)}")
-    scheduler.after_call(call)
-
-
-def warn_if_shared(*targets: Target) -> None:
-    """Warn of a write to each of these that is a real file, which all machines share."""
-    for target in targets:
-        if target.disk is None and target.is_data and REPLACEMENTS.running is not None:
-            REPLACEMENTS.running.on_shared_write(target.name)
+    for target in own:
+        assert target.disk is not None
+        note_use(scheduler.process, target.real)
+        if not (call == "link" and target is targets[0]):
+            target.disk.note_write(target.real)
+    if any(target.is_data for target in targets):
+        scheduler.report("file", f"{call} {' to '.join(target.name for target in targets)}")
+    if own:
+        scheduler.after_call(call)
 
 
 def touch(scheduler: Scheduler, file: str | int) -> None:
@@ -125,8 +161,8 @@ def touch(scheduler: Scheduler, file: str | int) -> None:
 
 def note_use(process: Process | None, *reals: str) -> None:
     """Make changes to these files show the machine's time instead of the real time."""
-    if process is not None and (disk := process.machine.files) is not None:
-        disk.note_use(process.machine.clock.read(process.loop.now), *reals)
+    if process is not None:
+        process.machine.files.note_use(process.machine.clock.read(process.loop.now), *reals)
 
 
 def without_real_time(status: os.stat_result) -> os.stat_result:
@@ -137,6 +173,11 @@ def without_real_time(status: os.stat_result) -> os.stat_result:
     return os.stat_result((*fields[: stat.ST_ATIME], *[fields[stat.ST_MTIME]] * 3), named)
 
 
+def names_a_folder(path: Any) -> bool:
+    """Whether a path ends in a way that makes the kernel follow a link at its end."""
+    return isinstance(path, str | bytes | os.PathLike) and os.fsdecode(path).endswith((os.sep, f"{os.sep}."))
+
+
 def _options(target: Target, name: str = "dir_fd") -> dict[str, int]:
     return {} if target.dir_fd is None else {name: target.dir_fd}
 
@@ -144,14 +185,48 @@ def _options(target: Target, name: str = "dir_fd") -> dict[str, int]:
 # -- calls that change no name and no content --------------------------------------------------------------------------
 
 
-@stand_in(os, "stat", "statx", "lstat", "access", "readlink", "statvfs", "pathconf", "mkfifo", "getxattr", "listxattr")
-@stand_in(os, "chmod", "lchmod", "chown", "lchown", "chflags", "utime", "setxattr", "removexattr")
+@file_stand_in(os, *_READS)
 def _on_path(scheduler: Scheduler, original: Function, /, *args: Any, **options: Any) -> Any:
-    if files_with_disk(scheduler) is None:
+    return _call_on_path(scheduler, original, "read", args, options)
+
+
+@file_stand_in(os, *_CHANGES, "mkfifo", "mknod")
+def _change_path(scheduler: Scheduler, original: Function, /, *args: Any, **options: Any) -> Any:
+    return _call_on_path(scheduler, original, "change", args, options)
+
+
+@file_stand_in(os, "fchmod", "fchown")
+def _change_open_file(scheduler: Scheduler, original: Function, fd: int, *args: Any, **options: Any) -> None:
+    path = _path_if_real(scheduler, fd)
+    if path is None:
+        original(fd, *args, **options)
+    else:
+        getattr(os, original.__name__.removeprefix("f"))(path, *args, **options)
+
+
+def _path_if_real(scheduler: Scheduler, descriptor: int) -> str | None:
+    """Claim an open file before a change. Returns its path if it is a real one, which is being read in place."""
+    if (files := own_files(scheduler)) is None:
+        return None
+    with scheduler.loop.outside():
+        status = os.fstat(descriptor)
+    if not status.st_nlink or stat.S_ISFIFO(status.st_mode) or stat.S_ISSOCK(status.st_mode):
+        return None
+    path = _path_of_descriptor(scheduler, files, descriptor)
+    target = locate(scheduler, path, use="change")
+    with scheduler.loop.outside():
+        found = status_of(target.real)
+    return None if found is not None and os.path.samestat(found, status) else path
+
+
+def _call_on_path(scheduler: Scheduler, original: Function, use: Use, args: Any, options: dict[str, Any]) -> Any:
+    if own_files(scheduler) is None:
         return original(*args, **options)
     path, *rest = args or (options.pop("path", "."),)
-    follow = options.get("follow_symlinks", original.__name__ not in _NEVER_FOLLOW)
-    target = locate(scheduler, path, options.pop("dir_fd", None), follow=follow)
+    if use == "change" and isinstance(path, int):
+        path = _path_if_real(scheduler, path) or path
+    follow = options.get("follow_symlinks", original.__name__ not in _NEVER_FOLLOW) or names_a_folder(path)
+    target = locate(scheduler, path, options.pop("dir_fd", None), follow=follow, use=use)
     if target.disk is not None:
         target.disk.restamp()
     with in_real_world(scheduler, target):
@@ -165,24 +240,27 @@ def _on_path(scheduler: Scheduler, original: Function, /, *args: Any, **options:
 
 for _name in ("exists", "lexists", "isdir", "isfile", "islink"):
     if isinstance(getattr(os.path, _name), BuiltinFunctionType):  # on Windows, from Python 3.12 on
-        stand_in(os.path, _name)(_on_path)
+        file_stand_in(os.path, _name)(_on_path)
 
 
-@stand_in(os, "listdir")
+@file_stand_in(os, "listdir")
 def _list(scheduler: Scheduler, original: Function, path: Any = None) -> Any:
-    if files_with_disk(scheduler) is None:
+    if own_files(scheduler) is None:
         return original(path)
     with os.scandir(path) as entries:
         return [entry.name for entry in entries]
 
 
-@stand_in(os, "scandir")
+@file_stand_in(os, "scandir")
 def _scan(scheduler: Scheduler, original: Function, path: Any = None) -> Any:
-    if files_with_disk(scheduler) is None:
+    if (files := own_files(scheduler)) is None:
         return original(path)
     target = locate(scheduler, "." if path is None else path)
-    with in_real_world(scheduler, target), original(target.real) as found:
-        entries = sorted(found, key=lambda entry: entry.name)  # the real order differs from one folder to the next
+    folder = locate(scheduler, ".", path) if isinstance(path, int) else target
+    with in_real_world(scheduler, target):
+        files.disk.folder.fill_names(folder.real)
+        with original(target.real) as found:
+            entries = sorted(found, key=lambda entry: entry.name)  # the real order differs between folders
     return _ScandirIterator(entries if isinstance(path, int) else [_DirEntry(entry, target.given) for entry in entries])
 
 
@@ -218,7 +296,7 @@ class _DirEntry:
     def __fspath__(self) -> Any:
         return self.path
 
-    # A link may have an absolute target, which the real file system would look for in the project.
+    # A link may have an absolute target, which the real file system would look for among the real files.
     def stat(self, *, follow_symlinks: bool = True) -> os.stat_result:
         return os.stat(self, follow_symlinks=follow_symlinks)
 
@@ -234,33 +312,35 @@ class _DirEntry:
 # -- calls that change names -------------------------------------------------------------------------------------------
 
 
-@stand_in(os, "mkdir", "rmdir")
+@file_stand_in(os, "mkdir", "rmdir")
 def _change_folder(
     scheduler: Scheduler, original: Function, path: Any, *args: Any, dir_fd: int | None = None, **options: Any
 ) -> None:
-    target = locate(scheduler, path, dir_fd, follow=False)
+    target = locate(scheduler, path, dir_fd, follow=False, use="change")
     with in_real_world(scheduler, target):
+        if target.disk is not None and original.__name__ == "rmdir":
+            target.disk.folder.detach(target.real)
         original(target.real, *args, **options, **_options(target))
         if target.disk is not None:
             target.disk.cache.store_name(target.real)
-    if target.disk is not None:
+    if target.disk is not None and original.__name__ == "mkdir":
         touch(scheduler, target.real)
 
 
-@stand_in(os, "symlink")
+@file_stand_in(os, "symlink")
 def _symlink(
     scheduler: Scheduler, original: Function, src: Any, dst: Any, *args: Any, dir_fd: int | None = None, **options: Any
 ) -> None:
-    link = locate(scheduler, dst, dir_fd, follow=False)
+    link = locate(scheduler, dst, dir_fd, follow=False, use="change")
     with changing(scheduler, "symlink", link), in_real_world(scheduler, Target(os.fspath(src), src), link):
         original(src, link.real, *args, **options, **_options(link))
         if link.disk is not None:
             link.disk.cache.store_name(link.real)
 
 
-@stand_in(os, "remove", "unlink")
+@file_stand_in(os, "remove", "unlink")
 def _remove(scheduler: Scheduler, original: Function, path: Any, *, dir_fd: int | None = None) -> None:
-    target = locate(scheduler, path, dir_fd, follow=False)
+    target = locate(scheduler, path, dir_fd, follow=False, use="change")
     remove = partial(original, target.real, **_options(target))
     with changing(scheduler, "remove", target), in_real_world(scheduler, target):
         if target.disk is None:
@@ -269,7 +349,7 @@ def _remove(scheduler: Scheduler, original: Function, path: Any, *, dir_fd: int 
             target.disk.cache.remove(target.real, remove)
 
 
-@stand_in(os, "rename", "replace", "link")
+@file_stand_in(os, "rename", "replace", "link")
 def _rename(
     scheduler: Scheduler,
     original: Function,
@@ -280,12 +360,16 @@ def _rename(
     dst_dir_fd: int | None = None,
     **options: Any,
 ) -> None:
-    old = locate(scheduler, src, src_dir_fd, follow=False)
-    new = locate(scheduler, dst, dst_dir_fd, follow=False)
+    is_link = original.__name__ == "link"
+    # If the real call followed a link, it could make a real file a part of the copy. Linux follows none by default.
+    follow = is_link and options.get("follow_symlinks", sys.platform != "linux")
+    if is_link and os.link in os.supports_follow_symlinks and scheduler.process is not None:
+        options["follow_symlinks"] = False
+    old = locate(scheduler, src, src_dir_fd, follow=follow, use="change")
+    new = locate(scheduler, dst, dst_dir_fd, follow=False, use="change")
     call = partial(
         original, old.real, new.real, **options, **_options(old, "src_dir_fd"), **_options(new, "dst_dir_fd")
     )
-    is_link = original.__name__ == "link"
     with changing(scheduler, "link" if is_link else "rename", old, new), in_real_world(scheduler, old, new):
         if old.disk is not None and new.disk is None:
             old.disk.cache.move_across(old.real, call)
@@ -301,7 +385,7 @@ def _rename(
             new.disk.cache.rename(old.real, new.real, call)
 
 
-@stand_in(os, "truncate")
+@file_stand_in(os, "truncate")
 def _truncate(scheduler: Scheduler, original: Function, path: Any, length: int) -> None:
     if scheduler.process is None:
         original(path, length)
@@ -315,38 +399,38 @@ def _truncate(scheduler: Scheduler, original: Function, path: Any, length: int) 
 # -- the working directory, and temporary files ------------------------------------------------------------------------
 
 
-@stand_in(os, "getcwd", "getcwdb")
+@file_stand_in(os, "getcwd", "getcwdb")
 def _get_directory(scheduler: Scheduler, original: Function) -> Any:
-    if (files := files_with_disk(scheduler)) is None:
+    if (files := own_files(scheduler)) is None:
         return original()
     return files.directory if original.__name__ == "getcwd" else os.fsencode(files.directory)
 
 
-@stand_in(os, "chdir", "fchdir")
+@file_stand_in(os, "chdir", "fchdir")
 def _change_directory(scheduler: Scheduler, original: Function, path: Any) -> None:
-    if (files := files_with_disk(scheduler)) is None:
+    if (files := own_files(scheduler)) is None:
         original(path)
         return
     if isinstance(path, int):
-        path = files.descriptors[path].path
+        path = _path_of_descriptor(scheduler, files, path)
     if not stat.S_ISDIR(os.stat(path).st_mode):
         raise OSError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), os.fspath(path))
     files.directory = os.path.realpath(os.fsdecode(path))
 
 
-@stand_in(tempfile, "_gettempdir")
+@file_stand_in(tempfile, "_gettempdir")
 def _temporary_folder(scheduler: Scheduler, original: Function) -> Any:
-    files = files_with_disk(scheduler)
-    if files is None or files.disk is None:
+    files = own_files(scheduler)
+    if files is None:
         return original()
     with scheduler.loop.outside():
         return files.disk.folder.temporary_files
 
 
-@stand_in(tempfile, "_get_candidate_names")
+@file_stand_in(tempfile, "_get_candidate_names")
 def _temporary_names(scheduler: Scheduler, original: Function) -> Any:
     """Give each process its own sequence of names, which then follows the seed."""
-    if files_with_disk(scheduler) is None:
+    if own_files(scheduler) is None:
         return original()
     return scheduler.locals.setdefault(tempfile, vars(tempfile)["_RandomNameSequence"]())
 
@@ -354,13 +438,18 @@ def _temporary_names(scheduler: Scheduler, original: Function) -> Any:
 # -- code that opens files without ``os`` ------------------------------------------------------------------------------
 
 
-def _with_real_paths(*parameters: str) -> Callable[..., Any]:
+def _with_real_paths(*parameters: str, use: Use = "read", follow: bool = True) -> Callable[..., Any]:
     """Translate the paths for a function in C. ``parameters`` names its first ones, with "" for each non-path."""
 
     def call(scheduler: Scheduler, original: Function, /, *args: Any, **options: Any) -> Any:
         def real(name: str, value: Any) -> Any:
-            target = locate(scheduler, value) if name and name in parameters else Target(value, value)
-            return value if target.disk is None else str(target.disk.real_path(target.path))
+            if not name or name not in parameters:
+                return value
+            target = locate(scheduler, value, follow=follow, use=use)
+            if target.disk is not None:
+                with scheduler.loop.outside():
+                    target.disk.folder.fill_all(target.real)
+            return target.real
 
         given = [*map(real, parameters, args), *args[len(parameters) :]]
         return original(*given, **{name: real(name, value) for name, value in options.items()})
@@ -368,19 +457,25 @@ def _with_real_paths(*parameters: str) -> Callable[..., Any]:
     return call
 
 
-stand_in(ssl.SSLContext, "load_cert_chain")(_with_real_paths("", "certfile", "keyfile"))
-stand_in(ssl.SSLContext, "load_verify_locations")(_with_real_paths("", "cafile", "capath"))
-stand_in(dbm, "open")(_with_real_paths("file"))
+file_stand_in(ssl.SSLContext, "load_cert_chain")(_with_real_paths("", "certfile", "keyfile"))
+file_stand_in(ssl.SSLContext, "load_verify_locations")(_with_real_paths("", "cafile", "capath"))
+# ``dbm.dumb`` is written in Python. But its finalizer writes, and that may run after the world.
+for _name, _needs in {"dbm.dumb": "dbm", "dbm.gnu": "_gdbm", "dbm.ndbm": "_dbm"}.items():
+    if find_spec(_needs):
+        with suppress(ImportError):
+            # The others take the name as the stem of their files.
+            _open_dbm = _with_real_paths("file", use="write", follow=_name == "dbm.gnu")
+            file_stand_in(importlib.import_module(_name), "open")(_open_dbm)
 
 
-@stand_in(vars(importlib)["_bootstrap"], "_find_spec")
+@file_stand_in(vars(importlib)["_bootstrap"], "_find_spec")
 def _find_module(scheduler: Scheduler, original: Function, *args: Any, **options: Any) -> Any:
     """Look for modules in the real project. An import hook may load its own modules meanwhile."""
     with _importing(scheduler, is_installed=False):
         return original(*args, **options)
 
 
-@stand_in(importlib.machinery.SourceFileLoader, "get_code")
+@file_stand_in(importlib.machinery.SourceFileLoader, "get_code")
 def _load_code(scheduler: Scheduler, original: Function, loader: Any, fullname: str) -> Any:
     with _importing(scheduler, is_installed=is_of_library(str(loader.path))):
         if type(loader) is not importlib.machinery.SourceFileLoader:  # a subclass may rewrite the code
@@ -391,12 +486,12 @@ def _load_code(scheduler: Scheduler, original: Function, loader: Any, fullname: 
 
 @contextmanager
 def _importing(scheduler: Scheduler, *, is_installed: bool) -> Iterator[None]:
-    """Load modules from the real project. A host with a disk writes no bytecode there, so that it is unchanged.
+    """Load modules from the real project. A host writes no bytecode there, so that it is unchanged.
 
     Installed packages get theirs, as in any other program.
     """
     writes_none = sys.dont_write_bytecode
-    sys.dont_write_bytecode = writes_none or (files_with_disk(scheduler) is not None and not is_installed)
+    sys.dont_write_bytecode = writes_none or (is_on_host(scheduler) and not is_installed)
     try:
         with scheduler.loop.outside():
             yield

@@ -159,7 +159,9 @@ def test_calls_end_as_on_the_real_file_system_and_leave_the_project_alone(progra
             fault.remove()
             after = on(world, host, tree)
             assert after == expected[1] or end in ("lost", "drawn")
-            assert tree() == before == on(world, other, tree)
+            assert before == on(world, other, tree)
+            world.close()
+            assert tree() == before
 
 
 def after_power_cuts(action, look, seeds=40):
@@ -320,15 +322,6 @@ def test_slow_and_failing_disks_reach_files_only_when_asked_for(project):
             assert not {fault.kind for fault in draw_plan(world, 100)} & {"failing_disk", "rot", "wipe", "death"}
 
 
-def test_each_write_to_a_shared_file_is_named(project):
-    with World() as world:
-        host = world.host("a")
-        on(world, host, write, "wb", "../outside")
-        on(world, host, lambda: sqlite3.connect("app.db").close())
-    assert "a write to ../outside by a" in world.warnings[0]
-    assert not any("app.db" in line for line in world.warnings) and not os.path.exists("app.db")
-
-
 @pytest.mark.parametrize("kind", ["main thread", "other thread", "handler of a spawned node"])
 def test_a_kill_falls_between_two_commits(project, kind):
     def count_twice(name):
@@ -357,7 +350,7 @@ def test_a_kill_falls_between_two_commits(project, kind):
                 world.host("a", partial(repeat, handle))
             world.run_for(1)
             Nemesis(world, draw_plan(world, 5, ["kill"])).run(5)
-            path = f"{seed}.db" if kind == "handler of a spawned node" else world.nodes[0].path(f"{seed}.db")
+            path = world.nodes[0].path(f"{seed}.db")
             with closing(sqlite3.connect(path)) as db:
                 return db.execute("SELECT sum(number) FROM step").fetchone() != (0,)
 

@@ -39,7 +39,7 @@ def test_a_killed_process_loses_its_buffer_and_its_lock_and_an_exit_flushes(tmp_
         except GeneratorExit:
             path.write_text("from a process that has ended")
 
-    with World() as world:
+    with World(share=[path]) as world:
         first = world.host("first", main)
         world.run_for(1)
         second = world.host("second", main)
@@ -67,8 +67,8 @@ def test_sqlite_waits_for_other_writers_and_rolls_back_at_a_kill(tmp_path, pragm
         world.run_for(0.5)
         host.kill().remove()
         world.run_until(lambda: host.exit_code == 0)
-    with closing(sqlite3.connect(tmp_path / "db")) as database:
-        assert sorted(database.execute("select name from seen")) == [("a",), ("b",), ("c",)]
+        with closing(sqlite3.connect(host.path(tmp_path / "db"))) as database:
+            assert sorted(database.execute("select name from seen")) == [("a",), ("b",), ("c",)]
 
 
 def test_log_handlers_belong_to_one_process_and_write_what_it_logs(tmp_path):
@@ -80,8 +80,9 @@ def test_log_handlers_belong_to_one_process_and_write_what_it_logs(tmp_path):
         time.sleep(5)
 
     with World() as world:
-        world.host("a", main).crash().remove()
-    assert [*map(json.loads, (tmp_path / "log").read_text().splitlines())] == ["started"] * 2
+        host = world.host("a", main)
+        host.crash("kept").remove()
+        assert [*map(json.loads, host.path(tmp_path / "log").read_text().splitlines())] == ["started"] * 2
     assert not log.handlers
 
 

@@ -74,7 +74,7 @@ def run_job(example: SimpleNamespace, path: Path, seed: int, count: int) -> tupl
             await example.coordinator.answer_all(node, [*durations], example.files.AnswersFile(path))
             ended.append(world.now)
 
-    with World(seed=seed) as world:
+    with World(seed=seed, share=[path.parent]) as world:
         workers = {name: world.host(name, worker(name)) for name in ("one", "two", "broken", "slow", "killed")}
         world.run_for(3)
         began = world.now
@@ -132,7 +132,7 @@ def test_a_rate_limit_fails_no_question_and_a_wrong_key_fails_soon(example, tmp_
             await example.coordinator.answer_all(node, questions, example.files.AnswersFile(tmp_path / "answers"))
             ended.append(world.now)
 
-    with World(seed=1) as world:
+    with World(seed=1, share=[tmp_path]) as world:
         world.host("api", serve)
         world.host("coordinator", coordinate)
         world.run_until(lambda: bool(ended), within=60)

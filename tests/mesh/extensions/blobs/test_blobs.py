@@ -101,6 +101,7 @@ def test_the_same_data_is_sent_once(world: World, mesh) -> None:
 
 
 def test_files_and_iterators(world: World, mesh, tmp_path: Path) -> None:
+    world.share(tmp_path)
     (tmp_path / "a").write_bytes(NOISE[:400_000])
 
     async def parts():
@@ -205,6 +206,7 @@ def test_large_uploads_of_the_same_data_do_not_take_over_from_each_other_for_eve
 
 @pytest.mark.parametrize("name", ["model.bin", "n" * 255])
 def test_saves_to_one_path_all_succeed_and_leave_one_whole_blob(world: World, mesh, tmp_path: Path, name: str) -> None:
+    world.share(tmp_path)
     data = [NOISE[each:][: each * 200_000] for each in range(1, 5)]
     refs = [world.run(mesh[0].node.blobs.put(each)) for each in data]
 
@@ -221,6 +223,7 @@ def test_saves_to_one_path_all_succeed_and_leave_one_whole_blob(world: World, me
 @pytest.mark.parametrize("name", ["file", "link"])
 @pytest.mark.posix
 def test_save_follows_links_and_keeps_the_mode(world: World, tmp_path: Path, name: str, mode: int | None) -> None:
+    world.share(tmp_path)
     blobs, file = world.spawn(1)[0].node.blobs, tmp_path / "file"
     (tmp_path / "usual").touch()
     (tmp_path / "link").symlink_to("file")
@@ -238,6 +241,7 @@ def test_save_follows_links_and_keeps_the_mode(world: World, tmp_path: Path, nam
 
 @pytest.mark.posix
 def test_save_waits_for_the_reader_of_a_fifo(world: World, tmp_path: Path) -> None:
+    world.share(tmp_path)
     (only,), fifo = world.spawn(1), tmp_path / "fifo"
     os.mkfifo(fifo)
     saving = world.start_in(only, only.node.blobs.save(world.run(only.node.blobs.put(b"new")), fifo))
@@ -250,6 +254,7 @@ def test_save_waits_for_the_reader_of_a_fifo(world: World, tmp_path: Path) -> No
 @pytest.mark.posix
 def test_save_continues_an_open_descriptor(world: World, tmp_path: Path) -> None:
     """As ``/dev/stdout`` does when it is redirected to a file."""
+    world.share(tmp_path)
     blobs = world.spawn(1)[0].node.blobs
     with (tmp_path / "log").open("wb", buffering=0) as log:
         (tmp_path / "stdout").symlink_to(f"/dev/fd/{log.fileno()}")

@@ -105,7 +105,7 @@ def test_every_way_of_reading_works_offline_after_a_restart(tmp_path: Path) -> N
     async def in_parts(ref: BlobRef) -> bytes:
         return b"".join([part async for part in device.node.blobs.read(ref)])
 
-    with World(1) as world:
+    with World(1, share=[tmp_path]) as world:
         [server] = world.spawn(1)
         [device] = world.spawn(1, config=NO_KEEPER)
         meet(world)

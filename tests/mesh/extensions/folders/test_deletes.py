@@ -26,6 +26,7 @@ def names(host: SimNode) -> list[str]:
 
 
 def test_a_delete_outlasts_later_ones_a_restart_and_its_keeper(world: World, tmp_path: Path) -> None:
+    world.share(tmp_path)
     server, laptop = world.spawn(2)
     world.run_for(1.0)
     push(world, server, tmp_path / "source", {"a.txt": b"old"})

@@ -31,6 +31,7 @@ def known_version(world, host):
 
 
 def test_a_full_member_pulls_the_latest_version_and_stores_its_head_later(world, hosts, tmp_path):
+    world.share(tmp_path)
     desk, _, full = hosts
     push(world, desk, tmp_path / "source", {"a": b"1"})
     pull(world, full, tmp_path / "target")

@@ -26,8 +26,8 @@ def small_files(count: int, sizes: tuple[int, ...] = (0, 1, 900, 4000, 16_384, 1
 
 
 @pytest.fixture
-def world():
-    with World(seed=1) as world:
+def world(tmp_path):
+    with World(seed=1, share=[tmp_path]) as world:
         yield world
 
 
