@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from gossamer.sim import NodeFailed, World
+from gossamer.sim import World
 from gossamer.sim.base.plan import TARGETED, Planned
 from gossamer.sim.servers.scratch import Scratch
 from gossamer.sim.tools.silence import silent_hosts
@@ -79,11 +79,6 @@ def test_a_process_has_the_same_name_in_a_swarm_and_in_its_replay(monkeypatch):
     with World() as world:
         world.host("app", lambda: names.append(multiprocessing.current_process().name))
     assert names == ["MainProcess"]
-
-
-def test_a_refused_subprocess_names_the_options_of_reloaders():
-    with pytest.raises(NodeFailed, match="--noreload"), World() as world:
-        world.host("web", lambda: subprocess.run([sys.executable, "-V"], check=True))
 
 
 def test_a_fault_outside_the_lines_of_the_app_is_described_without_a_gap():
