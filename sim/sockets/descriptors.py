@@ -56,7 +56,7 @@ class OpenFile(Waitable):
         self.inode = 0  # for ``fstat``: its first number
         self.descriptors: dict[Descriptor, None] = {}
         self.before_close: list[Callable[[], None]] = []  # one for each blocked call
-        self.is_closing = False  # whether those are running
+        self.blocked_calls = 0  # as on Linux, each keeps the file open after its last descriptor is closed
 
     def events(self) -> int:
         """What ``poll`` would report if it were asked for all events."""
@@ -94,11 +94,9 @@ class OpenFile(Waitable):
     def _in_order_of_waking(self) -> list[Descriptor]:
         return [*self.descriptors]
 
-    def finish_ready_calls(self) -> None:
-        """On Linux, a call that a shutdown or data has woken completes, even if its thread runs only after a close."""
-        self.is_closing = True
-        for finish_if_ready in [*self.before_close]:
-            finish_if_ready()
+    def release_if_unused(self) -> None:
+        if not self.descriptors and not self.blocked_calls:
+            self.release()
 
     def release(self) -> None:
         """End the file, since its last descriptor is closed."""
@@ -125,7 +123,8 @@ class Descriptor:
     def close(self) -> None:
         """Close it for the running program."""
         if self.is_open and len(self.file.descriptors) == 1:
-            self.file.finish_ready_calls()
+            for callback in self.file.before_close:
+                callback()
         self.discard()
 
     def discard(self) -> None:
@@ -142,8 +141,7 @@ class Descriptor:
         self.reader = None
         self.writer = None
         del self.file.descriptors[self]
-        if not self.file.descriptors:
-            self.file.release()
+        self.file.release_if_unused()
 
 
 class Numbers:
@@ -169,6 +167,7 @@ class DescriptorTable:
         self.transports: dict[int, Any] = {}  # by number; asyncio's transports add themselves
         self._numbers = numbers
         self._descriptors: dict[int, Descriptor] = {}
+        self._blocked_at: list[OpenFile] = []  # for each blocked call of the process
 
     def __iter__(self) -> Iterator[Descriptor]:
         return iter([*self._descriptors.values()])
@@ -221,6 +220,21 @@ class DescriptorTable:
         descriptor = self._descriptors.get(number)
         is_real = descriptor is not None and self._numbers.reserved.get(number) is descriptor.file
         return is_real and self.is_alone
+
+    def begin_call(self, file: OpenFile) -> None:
+        """Keep ``file`` open until ``end_call``, or until the process ends."""
+        self._blocked_at.append(file)
+        file.blocked_calls += 1
+
+    def end_call(self, file: OpenFile) -> None:
+        if file in self._blocked_at:  # a thread may be unwound after the end of its process
+            self._blocked_at.remove(file)
+            file.blocked_calls -= 1
+            file.release_if_unused()
+
+    def end_all_calls(self) -> None:
+        for file in [*self._blocked_at]:
+            self.end_call(file)
 
     def move_to_end(self, descriptor: Descriptor) -> None:
         """Let it be the last one to be closed when the process ends."""

@@ -170,7 +170,7 @@ class TcpSocket(StreamSocket):
     def _send_now(self, data: bytes) -> int:
         connection = self._established()
         on_send = self.kernel.network.loop.on_send
-        if on_send is not None and not self.is_closing:  # a fault would strike the thread that closes
+        if on_send is not None:
             on_send(connection.conduit.flow)
         return connection.send(data)
 

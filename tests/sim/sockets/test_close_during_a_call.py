@@ -1,4 +1,4 @@
-"""A blocked call that was ready before another thread closes its socket completes. Any other raises ``EBADF``."""
+"""``close`` does not wake a call that another thread is blocked in. ``shutdown`` does."""
 
 import errno
 import select
@@ -7,6 +7,7 @@ import ssl
 import sys
 import threading
 import time
+from pathlib import Path
 
 import pytest
 
@@ -58,9 +59,8 @@ CALLS = {  # with what each gives on Linux after a shutdown
 }
 
 
-@pytest.mark.parametrize("has_shutdown", [True, False])
 @pytest.mark.parametrize("name", CALLS)
-def test_only_a_call_that_a_shutdown_has_ended_escapes_ebadf(name, has_shutdown):
+def test_a_shutdown_ends_a_call_although_a_close_follows(name):
     call, on_linux = CALLS[name]
 
     def program():
@@ -71,15 +71,14 @@ def test_only_a_call_that_a_shutdown_has_ended_escapes_ebadf(name, has_shutdown)
         threads = [start_call(lambda: call(sock), outcomes) for _ in range(1 if name.endswith("tls") else 2)]
         time.sleep(1)
         assert not outcomes
-        if has_shutdown:
-            sock.shutdown(socket.SHUT_RDWR)
+        sock.shutdown(socket.SHUT_RDWR)
         sock.close()
         for thread in threads:
             thread.join()
         return set(outcomes)
 
     for seed in range(6):
-        assert simulated(program, seed) == {on_linux if has_shutdown else "EBADF"}
+        assert simulated(program, seed) == {on_linux}
 
 
 @pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM])
@@ -98,10 +97,75 @@ def test_data_that_has_arrived_reaches_exactly_one_of_two_readers(kind):
         while not outcomes and not select.select([sock], [], [], 0)[0]:
             time.sleep(1e-6)  # shorter than most threads take to wake up
         sock.close()
-        for thread in threads:
-            thread.join()
-        return outcomes
+        time.sleep(1)
+        return [*outcomes], sum(thread.is_alive() for thread in threads)
 
     for seed in range(12):
-        outcomes = simulated(program, seed)
-        assert outcomes.count(b"x") == 1 and set(outcomes) <= {b"x", "EBADF", "EAGAIN"}
+        assert simulated(program, seed) == ([b"x"], 1)
+
+
+def outcome_of(call):
+    try:
+        return call()
+    except OSError as error:
+        return errno.errorcode.get(error.errno, "timeout")
+
+
+def wait_until_blocked(thread):
+    """On the real kernel, wait until the thread sleeps in a system call of the network."""
+    deadline = time.monotonic() + 30
+    while not any(word in Path(f"/proc/self/task/{thread.native_id}/wchan").read_text() for word in WAIT_CHANNELS):
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
+
+
+WAIT_CHANNELS = ("accept", "wait_woken", "sk_wait", "poll")
+
+
+@pytest.mark.parametrize("timeout", [None, 60])
+@pytest.mark.parametrize("name", ["accept", "recv"])
+def test_after_a_close_the_call_waits_for_its_peer_as_on_loopback(name, timeout):
+    def program(wait):
+        outcomes = []
+        with socket.create_server(("127.0.0.1", 0)) as listener, socket.socket() as peer:
+            address = listener.getsockname()
+            sock = listener
+            if name == "recv":
+                peer.connect(address)
+                sock = listener.accept()[0]
+            sock.settimeout(timeout)
+            thread = start_call(lambda: sock.recv(9) if name == "recv" else sock.accept()[0].close(), outcomes)
+            wait(thread)
+            sock.close()
+            thread.join(0.1)
+            seen = [thread.is_alive()]
+            if name == "recv":
+                seen += [outcome_of(lambda: peer.recv(1, socket.MSG_DONTWAIT)), peer.send(b"x")]
+            else:
+                seen.append(peer.connect_ex(address) in (0, errno.ECONNRESET))
+            thread.join(30)
+        return seen, outcomes
+
+    on_linux = program(wait_until_blocked)
+    assert on_linux[0][0]
+    for seed in range(3):
+        assert simulated(lambda: program(lambda _: time.sleep(1)), seed) == on_linux
+
+
+def test_a_kill_frees_the_port_of_a_closed_socket_on_which_a_thread_waits():
+    starts = []
+
+    def main():
+        listener = socket.create_server(("", 80))
+        starts.append(start_call(listener.accept, []))
+        time.sleep(1)
+        listener.close()
+
+    with World() as world:
+        host = world.host("app", main)
+        world.run_for(5)
+        assert host.exit_code is None
+        host.kill()
+        host.restart()
+        world.run_for(1)
+    assert len(starts) == 2
