@@ -28,6 +28,13 @@ def split(address: str) -> tuple[str, int]:
     return host.strip("[]"), int(port)
 
 
+class SelectivePort(ListeningPort):
+    """A port that is open only at some of its machine's addresses."""
+
+    def accepts(self, dialled: str) -> bool:
+        raise NotImplementedError
+
+
 class Dial:
     """One attempt to connect to an address. It calls ``on_done`` once, unless it is cancelled.
 
@@ -115,7 +122,7 @@ class Dial:
         if delay < 0 or self._inbound.severed():
             return  # the answer is lost, and the next SYN tries again
         listener = self._outbound.receiver.listeners.get(self._port)
-        if listener is None or not listener.process.alive or (listener.loopback_only and not self._loopback):
+        if listener is None or not self._reaches(listener):
             refusal = DialFailed(self._address, DialFault.REFUSED, f"nobody listens at {self._address}")
             loop.at(loop.now + delay, partial(self._on_answer, refusal), self._inbound.source)
             return
@@ -135,6 +142,11 @@ class Dial:
         arrives = loop.now + delay
         far.flow._last_arrival = arrives  # later data from the listener must not overtake this answer
         loop.at(arrives, answer, self._inbound.source)
+
+    def _reaches(self, listener: ListeningPort) -> bool:
+        if not listener.process.alive or (listener.loopback_only and not self._loopback):
+            return False
+        return not isinstance(listener, SelectivePort) or listener.accepts(self._address)
 
     def _on_answer(self, outcome: SimConduit | DialFailed) -> None:
         if self._on_done is None:

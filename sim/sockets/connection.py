@@ -38,6 +38,7 @@ ERROR_TEXTS: Final = {  # those of Linux; ``os.strerror`` knows no error of a so
     errno.ECONNRESET: "Connection reset by peer",
     errno.EHOSTUNREACH: "No route to host",
     errno.EMSGSIZE: "Message too long",
+    errno.ENETUNREACH: "Network is unreachable",
     errno.ENOTCONN: "Transport endpoint is not connected",
     errno.ETIMEDOUT: "Connection timed out",
 }
@@ -67,6 +68,7 @@ class Connection:
         self._inbox: deque[tuple[bytes, int]] = deque()  # data, and its size on the network
         self._is_at_eof = False
         self._has_sent_fin = False
+        self.has_received_fin_first = False  # the other end then goes through TIME_WAIT, and not this one
         self._keepalive: Probing | None = None
         self._probe_timer: Occurrence | None = None
         flow.give_up_ns = GIVE_UP_NS
@@ -150,6 +152,15 @@ class Connection:
             self.conduit.send(FIN)
         self._kernel.soon(self.on_change)
 
+    @property
+    def has_ended(self) -> bool:
+        """Whether the kernel has forgotten it, although its socket is still open."""
+        return self.is_broken or (self.has_received_fin_first and self._has_sent_fin)
+
+    def would_enter_time_wait(self) -> bool:
+        """Whether an orderly ``close`` now would keep its port in use."""
+        return not (self.is_broken or self.has_received_fin_first or self._inbox)
+
     def close(self, *, reset: bool) -> None:
         """What was sent still arrives. Unread data turns the close into a reset (RFC 2525, section 2.17)."""
         self._start_probing(None)
@@ -158,6 +169,7 @@ class Connection:
 
     def _on_packet(self, packet: bytes) -> None:
         if packet == FIN:
+            self.has_received_fin_first = not self._has_sent_fin
             self._is_at_eof = True
         else:
             self._inbox.append((packet.record if type(packet) is Placeholder else packet, len(packet)))
@@ -174,6 +186,7 @@ class Connection:
 
     def _on_close(self, reason: str) -> None:
         self._start_probing(None)
+        self.has_received_fin_first |= not self._has_sent_fin
         if reason == TIMED_OUT:
             self._break(errno.ETIMEDOUT)
         elif reason.endswith(RESET):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from gossamer.sim.machine.dial import SelectivePort
 from gossamer.sim.machine.machine import Machine
 
 ADDRESSES_MAX = 10_000  # further ones are not recorded
@@ -25,6 +26,8 @@ class DialLog:
             problem = f"no program on {target.name} listened on that port. Check the host's name and the port"
         elif listener.loopback_only and not is_local:
             problem = "the server listens only on 127.0.0.1. Bind it to 0.0.0.0"
+        elif isinstance(listener, SelectivePort) and not is_local and not listener.accepts(f"{target.address}:{port}"):
+            problem = "the server listens only on IPv6, and hosts have addresses of IPv4. Bind it to 0.0.0.0"
         else:
             problem = "no connection was completed. Let the run continue after its faults"
         if self._problems.get(address, "") is not None and len(self._problems) < ADDRESSES_MAX:

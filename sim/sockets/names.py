@@ -15,6 +15,8 @@ LOOPBACK: Final = "127.0.0.1"
 MAPPED: Final = "::ffff:"
 IPV6_FORMS: Final = {ANY: "::", LOOPBACK: "::1"}
 ALIASES: Final = {"": ANY, "::": ANY, "::1": LOOPBACK, "localhost": LOOPBACK, "<broadcast>": "255.255.255.255"}
+IPV4: Final = frozenset({4})
+IPV6: Final = frozenset({6})
 FLOW_MAX: Final = 0xF_FFFF  # the flow label of IPv6
 SERVICES: Final = {"http": 80, "https": 443}
 PROTOCOLS: Final = {socket.SOCK_STREAM: socket.IPPROTO_TCP, socket.SOCK_DGRAM: socket.IPPROTO_UDP}
@@ -29,12 +31,22 @@ def is_loopback(host: str) -> bool:
     return host.startswith("127.")
 
 
-def in_family(family: int, address: tuple[str, int]) -> tuple[Any, ...]:
-    """``address`` as a socket of ``family`` shows it. The network has IPv4 only, and IPv6 sockets use mapped forms."""
+def in_family(family: int, address: tuple[str, int], versions: frozenset[int] = IPV6) -> tuple[Any, ...]:
+    """``address`` as a socket of ``family`` shows it, if that uses these ``versions`` of IP.
+
+    Only loopback has IPv6. It is kept under the addresses of IPv4, and told from them by the version.
+    """
     host, port = address
     if family != socket.AF_INET6:
         return host, port  # a plain tuple, since programs print it
-    return (host if ":" in host else IPV6_FORMS.get(host, MAPPED + host), port, 0, 0)
+    if ":" not in host:
+        host = MAPPED + host if versions == IPV4 else IPV6_FORMS.get(host, MAPPED + host)
+    return host, port, 0, 0
+
+
+def is_mapped(host: object) -> bool:
+    """Whether this is an address of IPv4 in the form for a socket of IPv6."""
+    return _text(host).lower().startswith(MAPPED)
 
 
 def _text(value: object) -> str:
@@ -103,7 +115,7 @@ class Resolver:
         family = socket.AF_INET6 if family == socket.AF_INET6 or ":" in _text(host) else socket.AF_INET
         number = SERVICES.get(service) or int(service)
         try:
-            address = in_family(family, (self.gethostbyname(host), number))
+            address = in_family(family, (self.gethostbyname(host), number), IPV4 if is_mapped(host) else IPV6)
         except socket.gaierror:
             self.on_unknown_host(number)
             raise

@@ -10,18 +10,18 @@ from collections import deque
 from functools import partial
 from typing import Any, Final
 
-from gossamer.sim.machine.dial import Dial, split
-from gossamer.sim.machine.machine import ListeningPort
+from gossamer.sim.machine.dial import Dial, SelectivePort, split
 from gossamer.sim.machine.stream import RESET, WINDOW_BYTES, SimConduit
 from gossamer.sim.sockets.connection import GIVE_UP_NS, Connection, Probing, os_error
 from gossamer.sim.sockets.kernel import MSG_DONTWAIT, MSG_PEEK, Kernel, StreamSocket
-from gossamer.sim.sockets.names import ANY, LOOPBACK, Address, is_loopback
+from gossamer.sim.sockets.names import ANY, IPV4, IPV6, LOOPBACK, Address, is_loopback
 from gossamer.transport.base import MILLISECOND, SECOND, Conduit, DialFailed, DialFault
 
 CONNECT_NS: Final = 127 * SECOND  # Linux with tcp_syn_retries = 6
 BACKLOG_MAX: Final = 4096  # Linux' somaxconn
 SEND_BYTES_MAX: Final = 2 * WINDOW_BYTES  # one call never takes more, so the rest of a large buffer is not copied
 CONNECT_ERRORS: Final = {DialFault.REFUSED: errno.ECONNREFUSED, DialFault.TIMEOUT: errno.ETIMEDOUT}
+IPV6_LOOPBACK: Final = "::1"
 NO_LINGER: Final = struct.pack("ii", 1, 0)  # SO_LINGER with a time of zero, which makes ``close`` send a reset
 
 
@@ -38,6 +38,7 @@ class TcpSocket(StreamSocket):
         self._dial: Dial | None = None  # while it connects
         self._dialer: object = None  # the thread that has called ``connect``
         self._connection: Connection | None = None
+        self._has_ephemeral_port = False  # ``connect`` has chosen it; those are reused without TIME_WAIT
 
     @property
     def is_listening(self) -> bool:
@@ -56,6 +57,7 @@ class TcpSocket(StreamSocket):
     def listen(self) -> None:
         self._ensure_port()
         if self.backlog is None:
+            self.kernel.check_port(self, *self.local)  # with SO_REUSEADDR, another socket may have been bound there too
             self.backlog = deque()
             _update_listening_port(self.kernel, self.local.port)
 
@@ -95,7 +97,8 @@ class TcpSocket(StreamSocket):
             raise os_error(errno.EINVAL if self.backlog is None else errno.EAGAIN)
         connection = self.backlog.popleft()
         accepted = TcpSocket(self.kernel, self.family, self.proto)
-        accepted.local = Address(*split(connection.conduit.flow.far.remote))
+        accepted.local, accepted.versions = _destination(connection.conduit.flow.far.remote)
+        self.kernel.add_accepted(accepted)
         accepted.options.inherit(self.options)
         accepted._attach(connection, Address(*split(connection.conduit.remote)))
         return accepted
@@ -111,20 +114,23 @@ class TcpSocket(StreamSocket):
         except socket.gaierror:
             resolver.on_unknown_host(address[1])
             raise
+        versions = self._versions_towards(address, host)
         target, own_host = self.kernel.route(host)
         if own_host == LOOPBACK:
             dialled = f"localhost:{port} on {self.kernel.machine.name}"
         else:
             dialled = f"{host if target is None else target.name}:{port}"
         resolver.dials.on_dial(dialled, target, port, is_local=own_host == LOOPBACK)
+        self._has_ephemeral_port |= not self.local.port
         self._ensure_port()
         self.local = Address(own_host, self.local.port)
+        self.versions = versions
         peer = Address(LOOPBACK if host == ANY else host, port)
         self._dialer = self._calling_thread()
         self._dial = Dial(
             self.kernel.network,
             self.kernel.process,
-            f"{peer.host}:{peer.port}",
+            f"{IPV6_LOOPBACK if versions == IPV6 else peer.host}:{peer.port}",
             partial(self._on_dialed, peer, dialled),
             CONNECT_NS,
             origin=f"{own_host}:{self.local.port}",
@@ -203,10 +209,16 @@ class TcpSocket(StreamSocket):
         if self._dial is not None:
             self._dial.cancel()
         if self._connection is not None:
-            self._connection.close(reset=self.options.raw(socket.SOL_SOCKET, socket.SO_LINGER) == NO_LINGER)
+            is_reset = self.options.raw(socket.SOL_SOCKET, socket.SO_LINGER) == NO_LINGER
+            if not is_reset and not self._has_ephemeral_port and self._connection.would_enter_time_wait():
+                self.kernel.begin_time_wait(self)
+            self._connection.close(reset=is_reset)
             self.kernel.linger(self._connection.conduit.flow)
         if self.backlog is not None:
             self._stop_listening()
+
+    def holds_port(self) -> bool:
+        return self._connection is not None and not self._connection.has_ended
 
     def has_error(self) -> bool:
         return bool(self._error if self._connection is None else self._connection.error)
@@ -236,22 +248,41 @@ class TcpSocket(StreamSocket):
         return self.options.number(socket.IPPROTO_TCP, option) or default
 
 
+def _destination(dialled: str) -> tuple[Address, frozenset[int]]:
+    """Return the address at which a dial arrives, and its version of IP."""
+    host, port = split(dialled)
+    return (Address(LOOPBACK, port), IPV6) if host == IPV6_LOOPBACK else (Address(host, port), IPV4)
+
+
+class _Listeners(SelectivePort):
+    """The sockets that listen on one port."""
+
+    def __init__(self, kernel: Kernel, port: int, sockets: list[TcpSocket]) -> None:
+        super().__init__(kernel.process, port, all(is_loopback(sock.local.host) for sock in sockets), self._hand_over)
+        self._sockets = sockets
+
+    def _socket_for(self, dialled: str) -> TcpSocket | None:
+        address, versions = _destination(dialled)
+        matching = [
+            sock for sock in self._sockets if sock.local.host in (ANY, address.host) and versions <= sock.versions
+        ]
+        return min(matching, key=lambda sock: sock.family, default=None)  # one of IPv4 takes precedence
+
+    def accepts(self, dialled: str) -> bool:
+        return self._socket_for(dialled) is not None
+
+    def _hand_over(self, conduit: Conduit) -> None:
+        assert isinstance(conduit, SimConduit)
+        sock = self._socket_for(conduit.flow.far.remote)
+        assert sock is not None
+        sock.on_conduit(conduit)
+
+
 def _update_listening_port(kernel: Kernel, port: int) -> None:
     """Open ``port`` for the sockets that listen on it now, or close it if there are none."""
     bound = kernel.bound_to(socket.SOCK_STREAM, port)
     listeners = [sock for sock in bound if isinstance(sock, TcpSocket) and sock.backlog is not None]
-
-    def on_conduit(conduit: Conduit) -> None:
-        assert isinstance(conduit, SimConduit)
-        host, _ = split(conduit.flow.far.remote)
-        matching = [sock for sock in listeners if sock.local.host in (ANY, host)]
-        if matching:
-            # An IPv4 listener takes precedence over an IPv6 listener on the same port.
-            min(matching, key=lambda sock: sock.family).on_conduit(conduit)
-        else:
-            conduit.close(RESET)
-
     if listeners:
-        ListeningPort(kernel.process, port, all(is_loopback(sock.local.host) for sock in listeners), on_conduit)
+        _Listeners(kernel, port, listeners)
     else:
         kernel.machine.listeners.pop(port, None)

@@ -30,6 +30,7 @@ _HEADER_FIELDS: Final = [
 class _Datagram(NamedTuple):
     data: bytes
     origin: Address
+    versions: frozenset[int]  # its version of IP
     header: dict[int, int]  # by type of ancillary data
 
 
@@ -52,7 +53,9 @@ class UdpSocket(SimSocket):
 
     def connect(self, address: Any, timeout: float | None) -> None:
         self._ensure_port()
-        self.peer = self._resolve(address)
+        peer = self._resolve(address)
+        self.versions = self._versions_towards(address, peer.host)
+        self.peer = peer
         _, own_host = self.kernel.route(self.peer.host)
         self.local = Address(own_host, self.local.port)
 
@@ -71,6 +74,7 @@ class UdpSocket(SimSocket):
             raise os_error(errno.EDESTADDRREQ)
         destination = self._resolve(self.peer if address is None else address)
         host = destination.host
+        versions = self.versions if address is None else self._versions_towards(address, host)
         if len(data) > DATAGRAM_BYTES_MAX:
             raise os_error(errno.EMSGSIZE)
         if self._error or self._is_shut:
@@ -79,7 +83,7 @@ class UdpSocket(SimSocket):
         self._ensure_port()
         target, own_host = self.kernel.route(host)
         if target is not None:
-            datagram = _Datagram(data, Address(own_host, self.local.port), header)
+            datagram = _Datagram(data, Address(own_host, self.local.port), versions, header)
             deliver = partial(UdpSocket._deliver, self, target, datagram, destination)
             # The trace gets a number instead of a checksum, since an app's bytes may differ in each run.
             name = f"#{next(self.kernel.datagram_numbers)}"
@@ -105,7 +109,8 @@ class UdpSocket(SimSocket):
         host, port = destination
         for receiver in self.kernel.kernels.of(target).bound_to(self.type, port):
             assert isinstance(receiver, UdpSocket)
-            if receiver.local.host in (ANY, host) and receiver.peer in (None, datagram.origin):
+            is_at_address = receiver.local.host in (ANY, host) and datagram.versions <= receiver.versions
+            if is_at_address and receiver.peer in (None, datagram.origin):
                 if len(receiver._inbox) < QUEUED_MAX:
                     receiver._inbox.append(datagram)
                     receiver.on_change()
@@ -125,11 +130,11 @@ class UdpSocket(SimSocket):
             raise os_error(self.take_error() or errno.EAGAIN)
         if not self._inbox:
             return Message(b"")
-        data, origin, header = self._inbox[0] if flags & MSG_PEEK else self._inbox.popleft()
+        data, origin, versions, header = self._inbox[0] if flags & MSG_PEEK else self._inbox.popleft()
         ancillary = [
             (socket.IPPROTO_IPV6, kind, INTEGER.pack(header[kind]))
             for kind, wanted, _ in _HEADER_FIELDS
             if kind in header and self.options.number(socket.IPPROTO_IPV6, wanted)
         ]
         truncated = socket.MSG_TRUNC if len(data) > size else 0
-        return Message(data[:size], in_family(self.family, origin), truncated, ancillary)
+        return Message(data[:size], in_family(self.family, origin, versions), truncated, ancillary)

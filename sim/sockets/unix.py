@@ -83,6 +83,9 @@ class UnixSocket(StreamSocket):
         self._key = _key_of(name)
         self.kernel.unix_names[self._key] = self
 
+    def describe(self) -> str:
+        return f"Unix socket {self.getsockname()!r}" if self._name else "Unix socket without a name"
+
     def getsockname(self) -> str | bytes:
         return self._name if self._name.startswith(b"\0") else os.fsdecode(self._name)
 
