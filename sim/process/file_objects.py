@@ -4,46 +4,19 @@ from __future__ import annotations
 
 import _pyio  # type: ignore[import-not-found]
 import errno
-import gc
 import io
 import os
 import warnings
-from contextlib import suppress
 from typing import Any
 
-from gossamer.sim.loop.redirect import copy_of
 from gossamer.sim.sockets.connection import os_error
 from gossamer.sim.sockets.descriptors import DescriptorTable, OpenFile
 from gossamer.sim.sockets.real_files import RealFile
 
-_close = copy_of(os.close)
-
-
-class _Collector:
-    """Knows whether the garbage collector is running."""
-
-    is_running = False
-
-    @classmethod
-    def on_phase(cls, phase: str, _: object) -> None:
-        cls.is_running = phase == "start"
-
-
-gc.callbacks.append(_Collector.on_phase)
-
 
 def close_for_finalizer(table: DescriptorTable, number: int) -> None:
-    """Close a descriptor of the process with ``table``. A finalizer may run in any turn, and after the world.
-
-    An object that only the garbage collector frees stays open until its process ends. A close wakes other threads, so
-    the run would depend on the time of the collection.
-    """
-    if number in table.left_open:
-        table.left_open.remove(number)
-        with suppress(OSError):
-            _close(number)
-    elif not table.is_closed and not _Collector.is_running and (descriptor := table.find(number)) is not None:
-        descriptor.close()
+    if not table.is_closed and (descriptor := table.find(number)) is not None:
+        descriptor.close_for_finalizer()
 
 
 class RawFile(io.RawIOBase):
@@ -64,10 +37,6 @@ class RawFile(io.RawIOBase):
             raise os_error(errno.EBADF)
         return descriptor.file
 
-    @property
-    def _is_left_open(self) -> bool:
-        return self._number in self._table.left_open
-
     def fileno(self) -> int:
         if self.closed:
             raise ValueError("I/O operation on closed file")
@@ -80,8 +49,6 @@ class RawFile(io.RawIOBase):
         return "r" not in self.mode or "+" in self.mode
 
     def seekable(self) -> bool:
-        if self._is_left_open:
-            return False
         file = self._file()
         return isinstance(file, RealFile) and not file.is_pipe and not file.is_console
 
@@ -94,17 +61,17 @@ class RawFile(io.RawIOBase):
     def readinto(self, buffer: Any) -> int | None:
         view = memoryview(buffer).cast("B")
         try:
-            data = os.read(self._number, len(view)) if self._is_left_open else self._file().read(len(view))
+            data = self._file().read(len(view))
         except BlockingIOError:
             return None
         view[: len(data)] = data
         return len(data)
 
     def write(self, data: Any) -> int | None:
-        if self._table.is_closed and not self._is_left_open:
+        if self._table.is_closed:
             return memoryview(data).nbytes  # the buffer of an ended process is lost
         try:
-            return os.write(self._number, data) if self._is_left_open else self._file().write(data)
+            return self._file().write(data)
         except BlockingIOError:
             return None
 

@@ -267,7 +267,7 @@ def _new_connection(scheduler: Scheduler, original: Function, end: Any, /, *args
     table = scheduler.loop.kernels.table()
     if table.find(end._handle) is not None:
         end._simulated_table = table
-        disarm_at_end(scheduler.process, end, partial(table.outlasts_process, end._handle), _handle=None)
+        disarm_at_end(scheduler.process, end, _handle=None)
 
 
 def _finalizing(original: Function) -> Function:

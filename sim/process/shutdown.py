@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from weakref import WeakKeyDictionary
 
 from gossamer.sim.machine.machine import Process
@@ -37,20 +37,16 @@ def run_exit_handlers(process: Process) -> None:
     OpenFiles.of(process).flush()
 
 
-def disarm_at_end(
-    process: Process | None, value: object, unless: Callable[[], bool] = lambda: False, /, **attributes: object
-) -> None:
+def disarm_at_end(process: Process | None, value: object, /, **attributes: object) -> None:
     """Mark an object as closed when its process ends. Its finalizer would warn, or use a real descriptor's number."""
     if process is not None:
-        process.locals.setdefault(_disarm, WeakKeyDictionary())[value] = unless, attributes
+        process.locals.setdefault(_disarm, WeakKeyDictionary())[value] = attributes
         process.on_end.setdefault(_disarm, None)
 
 
 def _disarm(process: Process) -> None:
-    armed: Mapping[object, tuple[Callable[[], bool], Mapping[str, object]]] = process.locals[_disarm]
-    for value, (unless, attributes) in [*armed.items()]:
-        if unless():
-            continue
+    armed: Mapping[object, Mapping[str, object]] = process.locals[_disarm]
+    for value, attributes in [*armed.items()]:
         for name, closed in attributes.items():
             process.loop.graveyard.append(getattr(value, name, None))  # freeing it would run its finalizer now
             setattr(value, name, closed)

@@ -7,6 +7,7 @@ a number that no real descriptor has. A pipe keeps its real number, so that C co
 from __future__ import annotations
 
 import errno
+import gc
 import itertools
 from collections.abc import Callable, Iterator
 from typing import Any, Final, Protocol
@@ -23,6 +24,19 @@ OUT: Final = 4
 ERROR: Final = 8
 HANG_UP: Final = 16
 INVALID: Final = 32  # the descriptor is closed
+
+
+class _Collector:
+    """Knows whether the garbage collector is running."""
+
+    is_running = False
+
+    @classmethod
+    def on_phase(cls, phase: str, _: object) -> None:
+        cls.is_running = phase == "start"
+
+
+gc.callbacks.append(_Collector.on_phase)
 
 
 class Thread(Protocol):
@@ -72,9 +86,6 @@ class OpenFile(Waitable):
         """Whether C code has closed it without the simulator's knowledge."""
         return False
 
-    def disown(self) -> None:
-        """Leave its real descriptor alone from now on, if it has one."""
-
     def read(self, size: int) -> bytes:
         raise os_error(errno.EINVAL)
 
@@ -107,7 +118,7 @@ class OpenFile(Waitable):
 class Descriptor:
     """One reference to an open file. Without a table, it is on its way through a Unix socket."""
 
-    __slots__ = ("file", "holder", "is_inheritable", "is_open", "number", "reader", "table", "writer")
+    __slots__ = ("file", "is_garbage", "is_inheritable", "is_open", "number", "reader", "table", "writer")
 
     def __init__(self, file: OpenFile, table: DescriptorTable | None = None, number: int = -1) -> None:
         self.file = file
@@ -117,7 +128,7 @@ class Descriptor:
         self.is_inheritable = False
         self.reader: Watcher | None = None
         self.writer: Watcher | None = None
-        self.holder: object = None  # its ``socket.socket``, so that no garbage collection decides when that ends
+        self.is_garbage = False  # whether the garbage collector has freed its object
         file.descriptors[self] = None
 
     def close(self) -> None:
@@ -127,12 +138,22 @@ class Descriptor:
                 callback()
         self.discard()
 
+    def close_for_finalizer(self) -> None:
+        """Close it because its object has lost its last reference. That may happen in any turn, and after the world.
+
+        An object that only the garbage collector frees stays open until its process ends. A close wakes other threads,
+        so the run would depend on the time of the collection.
+        """
+        if _Collector.is_running:
+            self.is_garbage = True
+        elif self.table is not None and not self.table.is_closed:
+            self.close()
+
     def discard(self) -> None:
         """Close it without running any code of a program."""
         if not self.is_open:
             return
         self.is_open = False
-        self.holder = None
         if self.table is not None:
             self.table.forget(self)
         for watcher in (self.reader, self.writer):
@@ -163,7 +184,6 @@ class DescriptorTable:
         self.is_of_child = False  # a child process sees only what it has inherited or opened
         self.has_children = False
         self.is_closed = False
-        self.left_open: set[int] = set()  # the real pipes that have outlasted the process
         self.transports: dict[int, Any] = {}  # by number; asyncio's transports add themselves
         self._numbers = numbers
         self._descriptors: dict[int, Descriptor] = {}
@@ -210,16 +230,8 @@ class DescriptorTable:
 
     @property
     def is_alone(self) -> bool:
-        """Whether the process has no parent or child. Its end then closes nothing that a test or library may share."""
+        """Whether the process has no parent or child."""
         return not (self.is_of_child or self.has_children)
-
-    def outlasts_process(self, number: int) -> bool:
-        """Whether this is a real pipe that stays open after the process."""
-        if self.is_closed:
-            return number in self.left_open
-        descriptor = self._descriptors.get(number)
-        is_real = descriptor is not None and self._numbers.reserved.get(number) is descriptor.file
-        return is_real and self.is_alone
 
     def begin_call(self, file: OpenFile) -> None:
         """Keep ``file`` open until ``end_call``, or until the process ends."""

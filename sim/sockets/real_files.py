@@ -86,6 +86,7 @@ class RealFile(OpenFile):
         return self._is_stale
 
     def disown(self) -> None:
+        """Leave the real descriptor alone from now on."""
         self._is_stale = True
 
     def events(self) -> int:

@@ -43,10 +43,15 @@ class SocketState:
         self._descriptor: Descriptor | None = descriptor
         if timeout is not None:
             self.file.is_blocking = False
-        descriptor.holder = sock
         key = id(sock)
         states = STATES  # the global may be gone when Python shuts down
-        self._reference = weakref.ref(sock, lambda _: states.pop(key, None))
+
+        def on_drop(_: object) -> None:
+            state = states.pop(key, None)
+            if state is not None and state._descriptor is not None:
+                state._descriptor.close_for_finalizer()
+
+        self._reference = weakref.ref(sock, on_drop)
         states[key] = self
 
     @property
