@@ -20,6 +20,7 @@ from gossamer.sim.loop.loop import SimLoop
 from gossamer.sim.machine.ambient import REPLACEMENTS, Ambient
 from gossamer.sim.machine.machine import Process
 from gossamer.sim.node import SimNode
+from gossamer.sim.process.real_sockets import IN_NATIVE_CODE, RealSockets
 from gossamer.sim.process.scheduler import Scheduler
 from gossamer.sim.process.streams import ReplacedStreams
 from gossamer.transport.base import SECOND
@@ -56,6 +57,7 @@ class TimeControl:
     plan: Plan
     scheduler: Scheduler
     _ambient: Ambient
+    _real_sockets: RealSockets
 
     def __init__(self) -> None:
         self.waits: list[int] = []  # ns of each ``run_for``, in order, as the scenario asked for it
@@ -233,7 +235,7 @@ class TimeControl:
         drive = self.scheduler.drive if self._skipper is None else partial(self._skipper.drive, goal=goal)
         stdout = sys.stdout
         stderr = sys.stderr
-        with interruptible(self.loop.failures), self.loop.entered():
+        with interruptible(self.loop.failures), self.loop.entered(), self._real_sockets:
             REPLACEMENTS.running = self._ambient
             try:
                 reached = drive(until, partial(self._check_step, done) if self.on_step else done)
@@ -254,7 +256,8 @@ class TimeControl:
             owner, text, error = self.loop.failures[0]
             if owner is None and isinstance(error, AssertionError):
                 raise error  # an assertion of the test or of a checker is no failure of a node
-            name = owner.name if isinstance(owner, Process) else "the test"
+            unnamed = "a program" if text == IN_NATIVE_CODE else "the test"
+            name = owner.name if isinstance(owner, Process) else unnamed
             details = "" if error is None else f": {type(error).__name__}: {error}"
             notes = "".join(f". {note}" for note in getattr(error, "__notes__", ()))
             raise NodeFailed(f"{name} raised {text} at {self.now:.6f} s{details}{notes}") from error

@@ -36,6 +36,7 @@ PR_SET_PDEATHSIG = 1  # see prctl(2)
 _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
 _children: list[int] = []  # the pid of the running child, if there is one
+_own_pids: set[int] = set()  # that of this process if it is a child, and those of its ancestors that are
 _requested: dict[Call, None] = {}  # by this process, of its parent
 _repeated: set[Call] = set()  # by this process, for its children
 
@@ -48,6 +49,11 @@ def child_died(exit_code: int) -> ChildDied:
     """Return the error for such a process. A negative ``exit_code`` is the signal that has ended it."""
     cause = signal.strsignal(-exit_code) if exit_code < 0 else f"exit code {exit_code}"
     return ChildDied(f"the process of the run ended without a result: {cause}")
+
+
+def is_child() -> bool:
+    """Whether this process ends with its run, so that it may be changed for good."""
+    return os.getpid() in _own_pids
 
 
 def repeat_in_parent(function: Callable[..., object], *args: Hashable) -> None:
@@ -125,6 +131,7 @@ def _serve(work: Callable[[], object], answer: IO[bytes]) -> NoReturn:
         signal.signal(signal.SIGTERM, _interrupt)
         ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, _STOP_SIGNALS)
+        _own_pids.add(os.getpid())
         _requested.clear()
         inherited = set(sys.modules)
         result = work()

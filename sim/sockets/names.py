@@ -18,6 +18,7 @@ ALIASES: Final = {"": ANY, "::": ANY, "::1": LOOPBACK, "localhost": LOOPBACK, "<
 IPV4: Final = frozenset({4})
 IPV6: Final = frozenset({6})
 FLOW_MAX: Final = 0xF_FFFF  # the flow label of IPv6
+FIRST_FOR_REAL_NAMES: Final = ipaddress.IPv4Address("10.255.1.1")
 SERVICES: Final = {"http": 80, "https": 443}
 PROTOCOLS: Final = {socket.SOCK_STREAM: socket.IPPROTO_TCP, socket.SOCK_DGRAM: socket.IPPROTO_UDP}
 
@@ -53,6 +54,17 @@ def _text(value: object) -> str:
     return value.decode() if isinstance(value, bytes) else str(value)
 
 
+def _canonical(host: object) -> str:
+    name = _text(host).lower().removesuffix(".").removeprefix(MAPPED)
+    return ALIASES.get(name, name)
+
+
+def find_server(machine: Machine, host: str, port: int) -> tuple[str, int] | None:
+    """Return the real server at this address, if the test shares it with ``machine``."""
+    servers = machine.shared.servers
+    return next((server for server in servers if (_canonical(server[0]), server[1]) == (_canonical(host), port)), None)
+
+
 class Resolver:
     """The look-ups of the module ``socket``, with their signatures. ``outsider`` is the machine of the test itself."""
 
@@ -61,6 +73,7 @@ class Resolver:
         self._outsider = outsider
         self.last_name = ""  # the last one that a program has looked up or connected to
         self.dials = DialLog()
+        self.real_names: dict[str, str] = {}  # of shared servers, by the addresses that stand for them
 
     def machine_at(self, address: str) -> Machine | None:
         return self._outsider if address == self._outsider.address else self._machines.get(address)
@@ -77,8 +90,18 @@ class Resolver:
         try:
             return str(ipaddress.ip_address(name))
         except ValueError:
+            if any(_canonical(real) == name for it in self._machines.values() for real, _ in it.shared.servers):
+                return self._address_for(name)
             remedy = f"add it to the simulated world with world.host({name!r}, main)"
             raise socket.gaierror(socket.EAI_NONAME, f"Name or service not known: {remedy}") from None
+
+    def _address_for(self, real_name: str) -> str:
+        for address, name in self.real_names.items():
+            if name == real_name:
+                return address
+        address = str(FIRST_FOR_REAL_NAMES + len(self.real_names))
+        self.real_names[address] = real_name
+        return address
 
     def on_unknown_host(self, port: int) -> None:
         """The last look-up has failed. If it had a port, a program has wanted to connect there."""

@@ -116,11 +116,15 @@ class TcpSocket(StreamSocket):
             raise
         versions = self._versions_towards(address, host)
         target, own_host = self.kernel.route(host)
-        if own_host == LOOPBACK:
+        if real := self.kernel.kernels.shared_server(self.kernel.machine, Address(host, port)):
+            target = real
+            dialled = real.name
+        elif own_host == LOOPBACK:
             dialled = f"localhost:{port} on {self.kernel.machine.name}"
         else:
             dialled = f"{host if target is None else target.name}:{port}"
-        resolver.dials.on_dial(dialled, target, port, is_local=own_host == LOOPBACK)
+        if real is None:
+            resolver.dials.on_dial(dialled, target, port, is_local=own_host == LOOPBACK)
         self._has_ephemeral_port |= not self.local.port
         self._ensure_port()
         self.local = Address(own_host, self.local.port)

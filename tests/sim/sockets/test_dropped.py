@@ -5,6 +5,7 @@ import os
 import socket
 import sys
 import time
+from pathlib import Path
 
 import pytest
 
@@ -94,7 +95,7 @@ def test_pipes_close_with_their_process(ending):
         time.sleep(3600)
 
     def count_pipes():
-        return sum(entry.is_symlink() and os.readlink(entry).startswith("pipe:") for entry in os.scandir("/dev/fd"))
+        return sum(entry.is_fifo() for entry in Path("/proc/self/fd").iterdir())
 
     before = count_pipes()
     with World() as world:

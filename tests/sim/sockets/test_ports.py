@@ -113,7 +113,7 @@ def after_a_request(world):
 
 
 def test_a_restart_without_reuseaddr_fails_for_a_minute_and_says_why():
-    with pytest.raises(NodeFailed, match=r"already in use.*TIME_WAIT.*SO_REUSEADDR"), World() as world:
+    with pytest.raises(NodeFailed, match=r"(?s)already in use.*TIME_WAIT.*SO_REUSEADDR"), World() as world:
         server = after_a_request(world)
         server.kill()
         world.run_for(58)
