@@ -33,10 +33,6 @@ _undo = ExitStack()
 def simulate_drivers(world: ServerServices) -> None:
     """Lead the connections of this world's programs through its network, until it ends."""
 
-    def on_end() -> None:
-        for name in ("psycopg", "psycopg2"):
-            world._ambient.warnings.pop(name, None)  # the warning that the driver is not simulated
-
     def after_end() -> None:
         libpq.schedulers.remove(world.scheduler)
         if not libpq.schedulers:
@@ -45,7 +41,6 @@ def simulate_drivers(world: ServerServices) -> None:
     libpq.schedulers.append(world.scheduler)
     # Not before the programs' ``finally`` blocks have run, which may connect again.
     world._cleanup.callback(after_end)
-    world._cleanup.callback(on_end)
     if len(libpq.schedulers) == 1:
         # They are imported now, since a driver that was missed would dial a simulated address on the real network.
         if waiting := _installed("psycopg.waiting"):

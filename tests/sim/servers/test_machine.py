@@ -127,7 +127,7 @@ def test_an_endless_query_fails_the_run(monkeypatch):
 
 
 @pytest.mark.parametrize("driver", [psycopg, psycopg2])
-def test_in_a_later_world_without_postgres_drivers_reach_a_real_server(driver):
+def test_in_a_later_world_without_postgres_drivers_reach_only_a_shared_server(driver):
     def refuse():
         with listener.accept()[0] as connection:
             connection.recv(1000)
@@ -138,9 +138,8 @@ def test_in_a_later_world_without_postgres_drivers_reach_a_real_server(driver):
     with socket.create_server(("127.0.0.1", 0)) as listener:
         threading.Thread(target=refuse, daemon=True).start()
         dsn = f"host=127.0.0.1 port={listener.getsockname()[1]} sslmode=disable gssencmode=disable"
-        with World() as world, pytest.raises(driver.OperationalError, match="hello"):
+        with World(share=[listener.getsockname()]) as world, pytest.raises(driver.OperationalError, match="hello"):
             world.run_in(world.host("app"), asyncio.to_thread(driver.connect, dsn))
-    assert any(f"not simulated: {driver.__name__}" in warning for warning in world.warnings)
 
 
 @pytest.mark.timeout(900)
