@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from itertools import pairwise
+from itertools import pairwise, product
 from random import Random
 from typing import Any
 
@@ -334,10 +334,10 @@ def test_who_died_for_good_stays_down_and_nothing_is_planned_for_it() -> None:
 def test_no_fault_outlasts_the_faults_time_and_hides_another_for_good() -> None:
     """A false alarm of ``chaos``, seed 40744: a swizzle of half a minute held up what a one-way cut was to drop."""
     late = 0
-    for seed in range(40):
+    for seed, storm in product(range(40), (False, True)):
         with World(seed) as world:
             world.spawn(3, program=Toy)
-            ends = {each.name: each.begin + each.length for each in draw_plan(world, 5.0)}
+            ends = {each.name: each.begin + each.length for each in draw_plan(world, 5.0, storm=storm)}
             late += sum(end > 5 * SECOND for end in ends.values())
             assert all(end <= 5 * SECOND + SWIZZLE_LEAST_NS * name.startswith("swizzle") for name, end in ends.items())
     assert late  # a swizzle that begins late has to be long enough to bite
