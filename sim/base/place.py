@@ -7,7 +7,6 @@ import os
 import sys
 import sysconfig
 import traceback
-from collections.abc import Collection
 from pathlib import Path
 from types import CodeType, FrameType
 
@@ -42,17 +41,6 @@ def where(error: BaseException) -> str:
         return kinds
     last = frames[-1]
     return f"{kinds} in {Path(last.filename).name}:{last.name}:{last.lineno}"
-
-
-def suspects_among(packages: Collection[str], error: BaseException) -> set[str]:
-    """Return the packages whose state may explain ``error``. A failed assertion points only to the one that has it."""
-    cause = _root_cause(error)
-    while isinstance(cause, BaseExceptionGroup):
-        cause = cause.exceptions[0]
-    if not isinstance(cause, AssertionError):
-        return {*packages}
-    modules = [str(frame.f_globals.get("__name__")) for frame, _ in traceback.walk_tb(cause.__traceback__)]
-    return {*packages} & {module.partition(".")[0] for module in modules[-1:]}
 
 
 def is_shipped_scenario(file: str) -> bool:
