@@ -3,7 +3,7 @@
 Find the race, shrink the run, and view its report:
 
     gossamer sim swarm examples/lost_update/story.py --seeds 50
-    gossamer sim shrink examples/lost_update/story.py --seed 0
+    gossamer sim shrink examples/lost_update/story.py --seed 1
     gossamer sim replay box-office-0.replay.json --report box-office.html
 """
 

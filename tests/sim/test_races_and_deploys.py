@@ -189,7 +189,7 @@ def test_some_seeds_have_only_deploys_and_some_only_partitions():
         with World(seed) as world:
             world.host("a")
             world.host("b")
-            plans.add(frozenset(planned.kind for planned in draw_plan(world, 10) if "spare" not in planned.key))
+            plans.add(frozenset(planned.kind for planned in draw_plan(world, 10) if "spare" not in planned.name))
     assert {"sigterm"} in plans
     assert {"partition", "one_way", "loss"} in plans
 

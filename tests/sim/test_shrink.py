@@ -183,7 +183,7 @@ def test_the_command_line_shrinks_and_replays(tmp_path: Path) -> None:
     """The race of the example, as a reader of the docs meets it."""
     runner, file = CliRunner(), tmp_path / "small.json"
     told = find(STORY)
-    seed = next(seed for seed in range(30) if told.run(seed).error is not None)
+    seed = next(seed for seed in range(60) if told.run(seed, plan=Plan(faults=())).error and told.run(seed).error)
     small = runner.invoke(group, ["shrink", STORY, "--seed", str(seed), "--out", str(file), "--json"])
     assert small.exit_code == 0, small.output
     after = json.loads(small.output)["after"]
