@@ -184,6 +184,8 @@ class RealSockets:
         if not self._has_begun or self._has_verdict or not (self._undecided or self._has_changed()):
             return
         with self._loop.outside():
+            if not self._is_private:  # a socket that is opened after time has stopped would count as the test's
+                _settle(_native_threads() - self._threads)
             use = self._first_attempt() or self._first_new_socket()
             if use is not None:
                 self._has_verdict = True
@@ -237,10 +239,9 @@ class RealSockets:
 
     def check_at_end(self) -> None:
         """Like ``check``, after the native threads of the world have done what they were last asked for."""
-        if self._has_begun and not self._has_verdict:
+        if self._is_private and not self._has_verdict:
             _settle(_native_threads() - self._threads)
-            if self._is_private:  # otherwise the test's latest sockets would count too
-                self.check(None)
+            self.check(None)
 
     def close(self) -> None:
         for tunnel in self._tunnels:
@@ -248,7 +249,7 @@ class RealSockets:
         if self._network is not None:
             self._network.close()
         self._network = None
-        self._has_begun = False
+        self._is_private = False
 
 
 _REMEDY: Final = "The network of native code is not simulated: use a client in pure Python, or replace it in the test"
