@@ -8,6 +8,7 @@ import inspect
 import sys
 import textwrap
 from collections.abc import Callable, Coroutine, Iterator
+from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
@@ -235,7 +236,8 @@ class TimeControl:
         drive = self.scheduler.drive if self._skipper is None else partial(self._skipper.drive, goal=goal)
         stdout = sys.stdout
         stderr = sys.stderr
-        with interruptible(self.loop.failures), self.loop.entered(), self._real_sockets:
+        watch = nullcontext() if self._is_still_until(until) else self._real_sockets
+        with interruptible(self.loop.failures), self.loop.entered(), watch:
             REPLACEMENTS.running = self._ambient
             try:
                 reached = drive(until, partial(self._check_step, done) if self.on_step else done)
@@ -244,6 +246,13 @@ class TimeControl:
                 self._streams.compare(stdout=stdout, stderr=stderr)
         self._raise_failures()
         return reached
+
+    def _is_still_until(self, until: int | None) -> bool:
+        """Whether certainly no code runs until then, as between most checks of ``run_until``."""
+        due = self.loop.calendar.near
+        if until is None or self._skipper is not None or self.loop.has_ready:
+            return False
+        return bool(due) and due[0][0] > until
 
     def _check_step(self, done: Callable[[], bool] | None) -> bool:
         for check in self.on_step:

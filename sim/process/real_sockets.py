@@ -18,6 +18,7 @@ import sys
 import threading
 import time
 import traceback
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial, wraps
@@ -36,6 +37,9 @@ from gossamer.sim.sockets.tunnel import Tunnel
 
 SETTLE_S: Final = 1.0  # the real time that a native thread may take to act on its last request
 SPARE_NUMBERS: Final = 8  # watched above the highest descriptor, since a new one gets the lowest free number
+# A check after every turn would slow simulated HTTP by a seventh. A late one misses only what is closed by then.
+FIRST_CHECKS: Final = 32  # each process is checked after this many turns,
+CHECK_INTERVAL: Final = 32  # and later after one in so many
 DNS_PORT: Final = 53
 IN_NATIVE_CODE: Final = "in native code"  # the place of such a failure
 _DESCRIPTORS: Final = "/proc/self/fd" if sys.platform == "linux" else "/dev/fd"
@@ -79,7 +83,8 @@ class RealSockets:
         self._poller: Any = None  # reports the closed descriptors, and the packets in the private network
         self._last_poll: object = None
         self._has_verdict = False
-        scheduler.after_turn = self.check
+        self._occasions: Counter[str] = Counter()  # for a check so far, by the name of the process
+        scheduler.after_turn = self._check_sometimes
 
     def __enter__(self) -> None:
         if os.name != "posix":
@@ -88,15 +93,24 @@ class RealSockets:
             self._begin()
         while self._new_servers:
             self._open_way_to(*self._new_servers.pop())
-        if self._has_changed():
-            self._allow_those_of_test()
         if self._is_private and self._network is not None:
             self._network.enter()
+        elif self._has_changed():
+            self._allow_those_of_test()
 
     def __exit__(self, *_: object) -> None:
         if self._network is not None:
             self._network.leave()
-        self.check(None)
+        if self._is_private and not self._loop.failures:
+            self._check_sometimes(None)
+        else:
+            self.check(None)
+
+    def _check_sometimes(self, process: Process | None) -> None:
+        name = "" if process is None else process.name
+        count = self._occasions[name] = self._occasions[name] + 1
+        if count % CHECK_INTERVAL == 0 or (process is not None and (count <= FIRST_CHECKS or self._loop.failures)):
+            self.check(process)
 
     @contextmanager
     def cut_off(self) -> Iterator[None]:
@@ -143,7 +157,7 @@ class RealSockets:
             network.leave()
 
     def _has_changed(self) -> bool:
-        """Whether descriptors or packets may have come or gone. On Linux this takes a microsecond or two."""
+        """Whether descriptors or packets may have come or gone. On Linux this takes one system call."""
         return self._poller is None or self._poller.poll(0) != self._last_poll
 
     def _list_sockets(self) -> dict[int, int]:
@@ -165,19 +179,19 @@ class RealSockets:
         return sockets
 
     def _allow_those_of_test(self) -> None:
-        """Allow the sockets that were opened while no time passed. A private network knows better."""
-        if not self._is_private:
-            _settle(_native_threads())
+        """Allow the sockets that were opened while no time passed. A private network needs no such comparison."""
+        _settle(_native_threads())
         self._known = {
             inode: self._known.get(inode) or _inspect(number)
             for inode, number in self._list_sockets().items()
-            if inode in self._known or not (inode in self._undecided or self._is_inside(number))
+            if inode not in self._undecided
         }
-        if self._is_private:
-            self._last_poll = None  # the next check looks at the others
 
-    def _is_inside(self, number: int) -> bool:
-        return self._network is not None and self._network.has(number)
+    def _is_foreign(self, inode: int, number: int) -> bool:
+        """Whether a new socket is a tap, or outside of the private network, where only the test's threads are."""
+        assert self._network is not None
+        is_tap = any(tap.fileno() == number for tap in self._network.taps)
+        return inode not in self._known and (is_tap or not self._network.has(number))
 
     def check(self, process: Process | None) -> None:
         """Fail the run if a real socket has been used. ``process`` has had the last turn."""
@@ -204,11 +218,11 @@ class RealSockets:
         sockets = self._list_sockets()
         self._known = {inode: found for inode, found in self._known.items() if inode in sockets}
         self._undecided.clear()
+        if self._is_private:
+            self._known |= {inode: None for inode, number in sockets.items() if self._is_foreign(inode, number)}
         new = {inode: _inspect(number) for inode, number in sockets.items() if inode not in self._known}
         of_python = set(_opened_by_python.copy().values())  # after the inspection: they are listed before any use
-        for inode, found in new.items():
-            if inode in of_python or (self._is_private and not self._is_inside(sockets[inode])):
-                self._known[inode] = found
+        self._known |= {inode: found for inode, found in new.items() if inode in of_python}
         for inode, found in new.items():
             if inode in self._known:
                 continue
@@ -242,6 +256,12 @@ class RealSockets:
         if self._is_private and not self._has_verdict:
             _settle(_native_threads() - self._threads)
             self.check(None)
+
+    def cause_of_failure(self) -> str | None:
+        """Describe a real socket that no check has found yet. A driver's error may have reached the test first."""
+        if not self._is_private or self._has_verdict:
+            return None
+        return self._first_attempt() or self._first_new_socket()
 
     def close(self) -> None:
         for tunnel in self._tunnels:

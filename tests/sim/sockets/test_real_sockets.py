@@ -170,6 +170,15 @@ def test_a_connect_fails_the_run_and_reaches_nothing(private, listener, place):
     assert not was_reached(listener)
 
 
+def test_a_late_and_short_attempt_is_named_also_if_the_test_fails_first(private, listener):
+    async def ask():
+        return native_request(listener.getsockname())
+
+    with pytest.raises(AssertionError, match="has tried to connect"), World() as world:
+        (node,) = world.spawn()
+        assert world.run_in(node, ask()) == b"X"
+
+
 def test_the_clean_up_of_a_program_reaches_nothing(private, listener):
     answers = []
     with World() as world:
