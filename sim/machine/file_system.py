@@ -67,7 +67,7 @@ class FileSystem:
         if now_ns != self._used_ns:
             self.restamp()
         self._used_ns = now_ns
-        self._used.update(reals, (str(Path(real).parent) for real in reals))
+        self._used.update(reals, (os.path.split(real.rstrip(os.sep))[0] for real in reals))
 
     def restamp(self) -> None:
         """Replace the real modification times of the recorded files with the host's time of their use.

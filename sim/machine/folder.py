@@ -82,11 +82,11 @@ class Folder:
         """The absolute path by which the machine knows a result of ``locate``."""
         if not self.owns(real):
             return real
-        match PurePath(real).relative_to(self._base).parts:
-            case ("root", anchor, *names):
-                return os.path.join(unquote(anchor), *names)
-            case _:
-                return real
+        top, _, rest = real[len(self._base) + 1 :].partition(os.sep)
+        anchor, _, rest = rest.partition(os.sep)
+        if top != "root" or not anchor:
+            return real
+        return unquote(anchor) + rest.rstrip(os.sep)
 
     def name_of(self, real: str) -> str:
         """How a report names a file on this disk."""
@@ -109,7 +109,9 @@ class Folder:
         if not claim and self._is_unchanged_system_file(path):
             return path
         names = [*PurePath(self.path_of(path)).parts]
-        current = real = ""
+        current = real = ""  # the folder that has been reached, and the real path of the last name
+        copy = ""  # the real path of that folder, and what it is a copy of
+        origin: _Origin | None = None
         links = 0
         while names:
             if os.sep in (current, names[0]) or not current:
@@ -117,8 +119,14 @@ class Folder:
                 if is_of_kernel(rest) and ".." not in names:
                     return rest
             name = names.pop(0)
-            step = os.path.dirname(current) if name == ".." else os.path.join(current, name)
-            real = self._enter(step, claim=claim)
+            step = os.path.join(current, name)
+            is_child = name not in (".", "..") and not step.endswith(os.sep)
+            if origin is not None and is_child and step != self._base and step not in self._shared:
+                real = copy + os.sep + name
+                self._update(origin, copy, name, claim=claim)
+            else:
+                step = os.path.normpath(step)
+                real = self._enter(step, claim=claim)
             status = status_of(real)
             if status is None:
                 break  # the call itself raises this, or creates the file
@@ -128,7 +136,9 @@ class Folder:
                     raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), path)
                 names[:0] = PurePath(os.readlink(real)).parts or (".",)  # ``join`` starts anew at a root
             elif stat.S_ISDIR(status.st_mode):
-                current = os.path.normpath(step)
+                current = step
+                copy = real
+                origin = self._origins.get(status.st_ino) if real.startswith(self._base) else None
             else:
                 break
         if path.endswith(os.sep):
@@ -148,7 +158,6 @@ class Folder:
 
     def _enter(self, path: str, *, claim: bool) -> str:
         """Return the real path of ``path``, whose folder has been entered, and bring that name up to date."""
-        path = os.path.normpath(path)
         if self.owns(path) or any(is_below(path, shared) for shared in self._shared):
             real = path
         else:
@@ -159,20 +168,20 @@ class Folder:
                 self._add_placeholder(anchor, os.stat(anchor), real, self._began_ns)
         folder, name = os.path.split(real)
         if (origin := self._origin_of(folder)) is not None:
-            self._update(origin, folder, name)
-            if claim:
-                origin.claimed.add(os.path.normcase(name))
+            self._update(origin, folder, name, claim=claim)
         return real
 
     def _origin_of(self, folder: str) -> _Origin | None:
         status = status_of(folder) if self.owns(folder) else None
         return None if status is None else self._origins.get(status.st_ino)
 
-    def _update(self, origin: _Origin, folder: str, name: str) -> None:
+    def _update(self, origin: _Origin, folder: str, name: str, *, claim: bool = False) -> None:
         """Make one name in a folder of the copy agree with the real folder, unless it is claimed."""
         key = os.path.normcase(name)
         if key in origin.claimed:
             return
+        if claim:
+            origin.claimed.add(key)
         source = os.path.join(origin.path, name)
         status = status_of(source)
         if _version(status) == origin.copied.get(key):

@@ -76,6 +76,7 @@ def _dispatching(function: Function, for_test: Function | None, original: Functi
             return original(*args, **options)
         return function(scheduler, original, *args, **options)
 
+    dispatch.__name__ = original.__name__
     return dispatch
 
 

@@ -143,7 +143,10 @@ def changing(scheduler: Scheduler, call: str, *targets: Target) -> Iterator[None
     for target in own:
         assert target.disk is not None
         note_use(scheduler.process, target.real)
-        if not (call == "link" and target is targets[0]):
+        with scheduler.loop.outside():
+            # A temporary file without a name is opened by the path of its folder.
+            is_unchanged = os.path.isdir(target.real) if call == "open" else call == "link" and target is targets[0]
+        if not is_unchanged:
             target.disk.note_write(target.real)
     if any(target.is_data for target in targets):
         scheduler.report("file", f"{call} {' to '.join(target.name for target in targets)}")

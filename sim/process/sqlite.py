@@ -198,8 +198,6 @@ class _Cursor(sqlite3.Cursor):
         connection: Any = self.connection
         if not isinstance(sql, str):
             return method(sql, *args)
-        # ATTACH and VACUUM INTO open files in C. The SQL function ``host_path`` translates their paths.
-        sql = wrap_paths(sql, "host_path")
         connection._call(method, sql, *args)
         connection._take_timeout(sql)
         return self
@@ -243,6 +241,15 @@ def _connect(scheduler: Scheduler, original: Function, *args: Any, **options: An
     given = dict(zip(_PARAMETERS, args, strict=False)) | options
     given["factory"] = _extended(given.get("factory", sqlite3.Connection), _Connection)
     return original(*([given.pop("database")] if "database" in given else []), **given)
+
+
+@file_stand_in(sqlite3.Cursor, "execute", "executemany", "executescript")
+def _execute(scheduler: Scheduler, original: Function, cursor: sqlite3.Cursor, sql: Any, /, *args: Any) -> Any:
+    """ATTACH and VACUUM INTO open files in C. The SQL function ``host_path`` translates their paths."""
+    __tracebackhide__ = True
+    if isinstance(cursor.connection, _Connection) and isinstance(sql, str):
+        sql = wrap_paths(sql, "host_path")
+    return original(cursor, sql, *args)
 
 
 def _check_database_of_test(_: object, database: object = None, *args: object, **options: object) -> None:

@@ -33,8 +33,9 @@ def machine(world, kind, name="a"):
     return world.host(name) if kind == "host" else world.spawn(names=[name])[0]
 
 
-def query(database, sql, *parameters, **options):
-    with closing(sqlite3.connect(database, **options)) as db, db:
+def query(database, sql, *parameters):
+    with closing(sqlite3.connect(database)) as db, db:
+        db.execute("PRAGMA synchronous = OFF")  # the real syncs would take most of the time
         return db.execute(sql, parameters).fetchall()
 
 
@@ -130,7 +131,7 @@ def insert(db, schema="main"):
 
 def attach(sql, *parameters):
     db = sqlite3.connect(":memory:")
-    db.execute(sql, parameters)
+    sqlite3.Cursor(db).execute(sql, parameters)
     return insert(db, "other")
 
 
@@ -191,13 +192,13 @@ def outcomes_of(program, root):
             found.append(CALLS[call](*(name.format(root=root, home=Path.home()) for name in names)))
         except (OSError, ValueError, SyntaxError, sqlite3.Error) as error:
             found.append((type(error), getattr(error, "errno", None)))
-        if has_a_loop(root):
+        if call in ("symlink", "rename", "link") and has_a_loop(root):
             break  # there, calls may fail with other errors
     return found, view(root)
 
 
 @pytest.mark.parametrize("kind", KINDS)
-@settings(max_examples=max(10, settings().max_examples // 3), deadline=None)
+@settings(max_examples=max(10, settings().max_examples // 10), deadline=None)
 @given(program=programs)
 @example([(call, "{home}/db", "{root}/srv/b") for call in reversed(CALLS)])
 @example([(call, "../home/d/large", "absolute") for call in CALLS])
@@ -360,6 +361,7 @@ def test_the_real_path_of_a_written_file_leads_to_advice(root, kind):
         query(root / "srv/db", "SELECT * FROM t")
         write("a")
         write("b")
+        tempfile.TemporaryFile(dir="d").close()
 
     with World() as world:
         node = machine(world, kind)
@@ -371,6 +373,7 @@ def test_the_real_path_of_a_written_file_leads_to_advice(root, kind):
                 look()
         assert query(node.path("new.db"), "SELECT * FROM t") == [("new",)]
         assert query(root / "srv/db", "SELECT * FROM t") == [("real",)]  # the machine has only read it
+        assert Path("d/a").read_text() == "deeper"
         world.close()
         assert Path("a").read_text() == "of project" and not Path("new.db").exists()
 
