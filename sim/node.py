@@ -23,8 +23,8 @@ from gossamer.sim.machine.network import Network
 from gossamer.sim.machine.storage import Fate, SimStorage
 from gossamer.sim.process.file_calls import using_files_of
 from gossamer.sim.process.libraries import adapt_libraries
-from gossamer.sim.process.open_files import OpenFiles
 from gossamer.sim.process.scheduler import Scheduler
+from gossamer.sim.process.shutdown import run_exit_handlers
 from gossamer.sim.program import Factory, P, detach_agents
 from gossamer.transport.identity import Suite
 
@@ -595,4 +595,4 @@ class _OwnNodes:
 async def _stop_program(program: Any, env: SimEnv) -> None:
     await program.stop()
     await env.close()
-    OpenFiles.of(env.process).flush()
+    run_exit_handlers(env.process)

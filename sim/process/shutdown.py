@@ -29,11 +29,12 @@ def finish_threads(scheduler: Scheduler, _: Function | None = None) -> None:
 
 
 def run_exit_handlers(process: Process) -> None:
-    signals: Signals = process.locals[Signals]
-    while signals.at_exit:
+    signals: Signals | None = process.locals.get(Signals)
+    while signals is not None and signals.at_exit:
         signals.at_exit.pop()()
     run_finalizers(process)
-    close_log_handlers()
+    if process.is_hosted:
+        close_log_handlers()
     OpenFiles.of(process).flush()
 
 

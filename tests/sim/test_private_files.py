@@ -1,5 +1,6 @@
 """No simulated program changes a real file, and each sees what it would see on a real file system."""
 
+import atexit
 import dbm.dumb
 import io
 import logging.handlers
@@ -12,6 +13,7 @@ import stat
 import subprocess
 import sys
 import tempfile
+import weakref
 from contextlib import chdir, closing, contextmanager
 from pathlib import Path
 from unittest import mock
@@ -251,6 +253,19 @@ def test_the_factory_of_a_spawned_node_has_the_files_of_its_machine(root):
         node.stop()
         assert node.path("log").read_text() == "start 2;"  # a kill drops Python's buffer, and a stop flushes it
     assert rows == [2, 3] and fingerprint(root) == before
+
+
+def test_the_exit_handlers_of_a_spawned_node_run_at_its_stop_and_on_its_files(root):
+    def make(name, **options):
+        node = Node(name, **options)
+        atexit.register(write, "at exit")
+        weakref.finalize(node, write, "finalized")
+        return node
+
+    with World() as world:
+        (node,) = world.spawn(program=make)
+        node.stop()
+        assert node.path("at exit").read_text() == node.path("finalized").read_text() == "new"
 
 
 def test_work_that_a_crash_completes_changes_no_real_file(root):
