@@ -239,6 +239,7 @@ def folders(world: World) -> None:
     """Each follower of a folder ends with the last version, and leaves the files that it has not written. The data of
     earlier versions is released."""
     with TemporaryDirectory(prefix="gossamer-folders-") as root:
+        world.share(Path(root))
         workload = FolderWorkload(world, Path(root))
         if workload.rng.random() < 0.5:
             workload.has_wrong_clocks = True
