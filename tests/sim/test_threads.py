@@ -171,12 +171,17 @@ def test_the_thread_checks_of_drivers_and_nodes_hold_as_on_a_real_machine():
     def main():
         asyncio.run(use(sqlite3.connect(":memory:")))
 
-    run_threads(0, [main])
+    def in_a_thread():
+        thread = threading.Thread(target=main)
+        thread.start()
+        thread.join()  # pools refuse work once the main thread has ended
+
     with World() as world:
+        threaded = world.host("b", in_a_thread)
         host, (spawned,) = world.host("a", main), world.spawn(1)
         with pytest.raises(AnotherThread):
             world.run_in(spawned, asyncio.to_thread(spawned.node.counter("hits").increment))
-        world.run_until(lambda: host.exit_code == 0)
+        world.run_until(lambda: host.exit_code == threaded.exit_code == 0)
 
 
 def test_the_test_wakes_a_thread_between_two_runs():

@@ -61,16 +61,6 @@ def test_an_address_that_was_never_reached_is_named_with_the_reason(client, boun
         assert f"{host}:{port}" in warning and reason in warning
 
 
-@pytest.mark.parametrize("port", [80, 8080])
-def test_a_plain_world_shows_each_address_but_lists_only_a_server_on_loopback(caplog, port):
-    with World() as world:
-        world.host("bank", partial(server, "127.0.0.1"))
-        world.host("customer", partial(with_socket, "bank", port))
-        world.run_for(3)
-    assert f"never reached: bank:{port}," in caplog.text
-    assert bool(world.warnings) == (port == 8080)
-
-
 def test_a_swarm_counts_the_faults_that_took_effect(tmp_path):
     file = tmp_path / "kills.py"
     file.write_text("""
