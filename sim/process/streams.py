@@ -1,15 +1,30 @@
-"""Restores ``sys.stdout`` and ``sys.stderr`` when a world ends. The apps of spawned nodes share them."""
+"""Keeps the standard streams of the test usable, whatever programs do to them."""
 
 from __future__ import annotations
 
 import sys
 from contextlib import suppress
 from io import TextIOWrapper
-from typing import TextIO
+from typing import Any, TextIO
+
+from gossamer.sim.process.modules import own_globals
+from gossamer.sim.process.scheduler import Scheduler
+from gossamer.sim.process.stand_ins import Function, host_stand_in
+
+
+@host_stand_in(TextIOWrapper, "detach")
+def _detach(scheduler: Scheduler, original: Function, stream: TextIOWrapper) -> Any:
+    """Only lend the buffer of the test's stream to a program that wraps it anew, as for another encoding."""
+    own = own_globals(scheduler)
+    is_real = stream in (sys.__stdin__, sys.__stdout__, sys.__stderr__)
+    if not is_real and (own is None or not own.attributes.is_of_test(stream)):
+        return original(stream)
+    stream.flush()
+    return stream.buffer
 
 
 class ReplacedStreams:
-    """What programs have assigned to ``sys.stdout`` and ``sys.stderr``. Celery's would swallow the test's error."""
+    """What the apps of spawned nodes have assigned to ``sys.stdout`` and ``sys.stderr``, which they share."""
 
     def __init__(self) -> None:
         self._originals: dict[str, TextIO] = {}

@@ -4,12 +4,15 @@ import gc
 import io
 import sys
 
+import pytest
+
 from gossamer.sim import World
 
 
-def test_a_wrapper_of_the_output_does_not_close_that_of_the_test(monkeypatch):
+@pytest.mark.parametrize("buffer_of", [lambda stream: stream.buffer, lambda stream: stream.detach()])
+def test_a_wrapper_of_the_output_does_not_close_that_of_the_test(buffer_of, monkeypatch):
     def main():
-        sys.stdout = io.TextIOWrapper(sys.stdout.buffer, encoding="utf-8")
+        sys.stdout = io.TextIOWrapper(buffer_of(sys.stdout), encoding="utf-8")
         print("app", flush=True)
 
     written = io.BytesIO()

@@ -22,5 +22,5 @@ with mock.patch("os.execv") as execv, World() as world:
     world.host("app", main)
     world.run_for(1)
 assert execv.called
-assert not world.warnings
+assert [line.partition(",")[0] for line in world.warnings] == ["never reached: server:80"]
 print("ok")
