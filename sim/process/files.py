@@ -116,7 +116,8 @@ def _open_descriptor(
         descriptor = avoid_collision(scheduler.loop.kernels.table(), descriptor)
         for neighbour in {process, *process.machine.processes}:
             OpenFiles.of(neighbour).forget(descriptor)
-        _add_descriptor(OpenFiles.of(process), descriptor, target, flags)
+        with scheduler.loop.outside():
+            _add_descriptor(OpenFiles.of(process), descriptor, target, flags)
         if is_changed:
             touch(scheduler, descriptor)
     return descriptor
@@ -142,8 +143,10 @@ def _open_target(original: Function, target: Target, flags: int, mode: int) -> t
 def _add_descriptor(files: OpenFiles, descriptor: int, target: Target, flags: int) -> None:
     status = os.fstat(descriptor)
     is_own = target.disk is not None
+    own = status_of(target.real) if is_own and not flags & _WRITES else None
+    placeholder = None if own is None or os.path.samestat(own, status) else own
     if stat.S_ISDIR(status.st_mode) or (stat.S_ISREG(status.st_mode) and target.is_data):
-        files.descriptors[descriptor] = Descriptor(target.path, target.name, flags, status, is_own)
+        files.descriptors[descriptor] = Descriptor(target.path, target.name, flags, status, is_own, placeholder)
     if is_own and not files.is_abandoned:
         files.bare.add(descriptor)
     if is_own and flags & os.O_RDWR:
@@ -165,8 +168,9 @@ def _status(scheduler: Scheduler, original: Function, fd: int) -> os.stat_result
     status: os.stat_result = original(fd)
     files = own_files(scheduler)
     entry = None if files is None else files.descriptors.get(fd)
-    is_own = entry is not None and entry.is_own and os.path.samestat(entry.status, status)
-    return without_real_time(status) if is_own else status
+    if entry is None or not entry.is_own or not os.path.samestat(entry.status, status):
+        return status
+    return without_real_time(status, like=entry.placeholder)
 
 
 # -- writing -----------------------------------------------------------------------------------------------------------

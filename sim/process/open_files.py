@@ -24,6 +24,7 @@ class Descriptor(NamedTuple):
     flags: int
     status: os.stat_result
     is_own: bool  # it is on the machine's disk
+    placeholder: os.stat_result | None = None  # what stands for it there, if a real file is read in place
 
 
 class RecordLock(NamedTuple):

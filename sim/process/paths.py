@@ -168,12 +168,13 @@ def note_use(process: Process | None, *reals: str) -> None:
         process.machine.files.note_use(process.machine.clock.read(process.loop.now), *reals)
 
 
-def without_real_time(status: os.stat_result) -> os.stat_result:
-    """Return ``status`` with ``atime`` and ``ctime`` set to ``mtime``, since they come from the real clock."""
+def without_real_time(status: os.stat_result, like: os.stat_result | None = None) -> os.stat_result:
+    """Return ``status`` with all times set to its ``mtime`` or that of ``like``. The others are the real clock's."""
+    like = like or status
     _, (fields, named) = cast(Any, status.__reduce__())
-    named = named | dict.fromkeys(("st_atime", "st_ctime"), status.st_mtime)
-    named |= dict.fromkeys(("st_atime_ns", "st_ctime_ns"), status.st_mtime_ns)
-    return os.stat_result((*fields[: stat.ST_ATIME], *[fields[stat.ST_MTIME]] * 3), named)
+    named = named | dict.fromkeys(("st_atime", "st_mtime", "st_ctime"), like.st_mtime)
+    named |= dict.fromkeys(("st_atime_ns", "st_mtime_ns", "st_ctime_ns"), like.st_mtime_ns)
+    return os.stat_result((*fields[: stat.ST_ATIME], *[like[stat.ST_MTIME]] * 3), named)
 
 
 def names_a_folder(path: Any) -> bool:

@@ -124,6 +124,11 @@ def with_descriptor(path, action):
         os.close(second)
 
 
+def has_one_time(path):
+    with Path(path).open("rb") as file:
+        return os.fstat(file.fileno()).st_mtime_ns == Path(path).stat().st_mtime_ns
+
+
 def insert(db, schema="main"):
     with closing(db), db:
         db.execute(f"CREATE TABLE IF NOT EXISTS {schema}.t (v)")
@@ -143,6 +148,7 @@ class Database(sqlite3.Connection):
 
 CALLS = {
     "read": lambda path, _: Path(path).read_bytes(),
+    "same time": lambda path, _: has_one_time(path),
     "list": lambda path, _: sorted(entry.name for entry in Path(path).iterdir()),
     **{mode: lambda path, _, mode=mode: write(path, mode) for mode in ("w", "a", "x")},
     "raw": write_raw,
