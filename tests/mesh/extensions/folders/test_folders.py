@@ -29,8 +29,8 @@ from tests.mesh.extensions.folders.support import last, pull, pull_events, push,
 
 
 @pytest.fixture
-def mesh():
-    with World(seed=1) as world:
+def mesh(tmp_path):
+    with World(seed=1, share=[tmp_path]) as world:
         world.spawn(2)
         world.run_for(3)
         yield world
@@ -161,7 +161,7 @@ def test_a_delete_releases_only_the_folders_own_blobs(mesh, source, target):
 
 
 def test_a_push_that_does_not_fit_leaves_the_folder_and_the_space(source, target):
-    with World(seed=1) as world:
+    with World(seed=1, share=[target]) as world:
         anna, bob = world.spawn(2, config=NodeConfig(state=StateConfig(blob_bytes_max=500_000)))
         world.run_for(3)
         push(world, anna, source, {"a": b"1"})
@@ -176,7 +176,7 @@ def test_a_push_that_does_not_fit_leaves_the_folder_and_the_space(source, target
 
 
 def test_a_reader_pulls_but_cannot_push_or_delete(source, target):
-    with World(seed=1, invited=True) as world:
+    with World(seed=1, invited=True, share=[target]) as world:
         (anna,) = world.spawn(1)
         (reader,) = world.spawn(names=["reader"], invite=world.invite("reader", "reader"))
         world.run_for(5)
@@ -264,6 +264,7 @@ def test_a_hidden_file_is_pushed_only_when_all_members_can_pull_it(world, source
         entries = scan(source, include=[".zarray"]).entries
         world.run_in(anna, last(Push(FoldersExtension.of(anna.node), "code", source, entries, 2).run()))
 
+    world.share(source, target)
     anna, ben = world.spawn(2)
     world.run_for(1.0)
     write_files(source, {"scan/.zarray": b"{}"})

@@ -147,7 +147,7 @@ def test_a_push_and_a_pull_do_not_read_an_unchanged_file_again(disk, monkeypatch
 
     monkeypatch.setattr("tests.mesh.extensions.folders.support.scan", cached_scan)  # as the command scans
     write_files(disk / "source", {"model": bytes(1_000_000)})
-    with World(seed=1) as world:
+    with World(seed=1, share=[disk]) as world:
         (anna,) = world.spawn(1)
         for version in (b"1", b"22", b"333"):
             write_files(disk / "source", {"code": version})
