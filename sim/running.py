@@ -249,10 +249,10 @@ class TimeControl:
 
     def _is_still_until(self, until: int | None) -> bool:
         """Whether certainly no code runs until then, as between most checks of ``run_until``."""
-        due = self.loop.calendar.near
         if until is None or self._skipper is not None or self.loop.has_ready:
             return False
-        return bool(due) and due[0][0] > until
+        due = self.loop.calendar.earliest()
+        return due is None or due > until
 
     def _check_step(self, done: Callable[[], bool] | None) -> bool:
         for check in self.on_step:
