@@ -23,6 +23,7 @@ from gossamer.sim.machine.network import Network
 from gossamer.sim.machine.storage import Fate, SimStorage
 from gossamer.sim.process.file_calls import using_files_of
 from gossamer.sim.process.libraries import adapt_libraries
+from gossamer.sim.process.real_sockets import RealSockets
 from gossamer.sim.process.scheduler import Scheduler
 from gossamer.sim.process.shutdown import run_exit_handlers
 from gossamer.sim.program import Factory, P, detach_agents
@@ -76,6 +77,7 @@ class WorldServices(Protocol):
 
     _ambient: Ambient
     _shared: Shared
+    _real_sockets: RealSockets
     network: Network
     scheduler: Scheduler
     source: Source
