@@ -26,6 +26,7 @@ from gossamer.transport.system import at_fork
 from gossamer.transport.system_env import BorrowedLoop
 
 IDLE_S = 30.0  # a thread without work ends after this time; a guess
+_REPORTS_JOBS = "_gossamer_reports_jobs"  # an attribute of the loop
 
 HERE: contextvars.ContextVar[CoreNode] = contextvars.ContextVar("gossamer.node")
 """The node on which the running function's agent lives."""
@@ -123,8 +124,10 @@ JOBS: contextvars.ContextVar[ExecutorJobs | None] = contextvars.ContextVar("goss
 """The handlers of the function's calls to its own node inherit it."""
 
 
-def run_in_executor_with_jobs(loop: asyncio.AbstractEventLoop) -> Callable[..., asyncio.Future[Any]]:
-    """Return a wrapper of ``loop.run_in_executor`` that reports to ``JOBS``."""
+def report_jobs(loop: asyncio.AbstractEventLoop) -> None:
+    """Wrap ``loop.run_in_executor`` so that it reports to ``JOBS``, unless that is done already."""
+    if _REPORTS_JOBS in vars(loop):
+        return
     run_in_executor = loop.run_in_executor
 
     def wrapper(executor: Executor | None, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
@@ -134,7 +137,7 @@ def run_in_executor_with_jobs(loop: asyncio.AbstractEventLoop) -> Callable[..., 
             return job
         return jobs.follow(job)
 
-    return wrapper
+    vars(loop).update({"run_in_executor": wrapper, _REPORTS_JOBS: True})
 
 
 async def call_as_simulated_process(work: Callable[[], Any]) -> Any:

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any
 from gossamer.mesh.base.durations import CALL_S, to_seconds
 from gossamer.mesh.control.extension import ClientsExtension
 from gossamer.mesh.core.extension import Context, Extension
+from gossamer.mesh.core.handler_ends import serve_call_ends
 from gossamer.mesh.extensions.agents.metrics import AgentMetrics
 from gossamer.mesh.extensions.agents.spaces import directory_spaces
-from gossamer.mesh.messaging.content.received import Request
 from gossamer.transport.upkeep import UpkeepCall
 
 if TYPE_CHECKING:
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from gossamer.mesh.extensions.agents.records import AgentRecord
     from gossamer.transport.base import Timer
 
-CALL_END = "mesh/call-end"  # a request to any node, which answers when its work for the requests of a task has ended
 STALE_CHECK_S = 10.0  # delay after a membership change, by which this node has the directory (a guess)
 
 
@@ -50,10 +49,7 @@ class AgentsExtension(Extension):
         super().open(context)
         ClientsExtension.of(context.node).agents = self
         self._metrics = AgentMetrics(context.metrics, lambda: self._host.runners.values() if self._host else ())
-        context.serve(CALL_END, self._on_call_end)
-
-    async def _on_call_end(self, request: Request[str]) -> None:
-        await self.context.task_work.wait(request.body)
+        serve_call_ends(context)
 
     def start(self) -> None:
         for each in self.added:

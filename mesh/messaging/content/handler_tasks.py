@@ -15,7 +15,7 @@ import asyncio
 import inspect
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import Context, copy_context
 from math import inf
 from typing import Any
@@ -29,6 +29,7 @@ from gossamer.transport.runtime.deadlines import Limit, timeout_of
 CLEAN_UP_NS = 60 * SECOND  # guess: longer than closing a connection or rolling back a transaction takes
 # For this long, handlers begin without a turn of the loop. A peer is suspected 300 ms after an unanswered probe.
 SLICE_NS = 40 * MILLISECOND
+_NOT_FOLLOWED = nullcontext()
 
 log = logging.getLogger("gossamer")
 
@@ -83,6 +84,8 @@ class TaskWork:
 
     def __init__(self) -> None:
         self._running: dict[asyncio.Future[Any], str] = {}
+        # Encloses each handler that another node calls for a task: see ``core/handler_ends.py``.
+        self.follow: Callable[[str], AbstractContextManager[None]] = lambda task_id: _NOT_FOLLOWED
 
     def add(self, task_id: str, ended: asyncio.Future[Any]) -> None:
         """Count work for that task until ``ended``. The id is "" for a request that no task follows."""
@@ -172,13 +175,17 @@ class HandlerTasks:
         current = self._started[asyncio.current_task()]
         token = handling.set(received)
         at_work.set(current.task)
-        self.task_work.add(received.context.task, current.task)
+        task_id = received.context.task
+        self.task_work.add(task_id, current.task)
+        # A local caller follows the work of its handlers itself, through the variables that they inherit.
+        following = self.task_work.follow(task_id) if task_id and received.sender != self._me else _NOT_FOLLOWED
         has_own_timeout = False
         try:
             async with self._timeout(None if limit_s == inf else limit_s) as current.limit:
                 try:
-                    result = call(received)
-                    return await result if inspect.isawaitable(result) else result
+                    with following:
+                        result = call(received)
+                        return await result if inspect.isawaitable(result) else result
                 except TimeoutError:
                     has_own_timeout = True  # an ordinary error of the handler, and not the end of ``limit_s``
                     raise

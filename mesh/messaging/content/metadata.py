@@ -5,7 +5,7 @@
     by      keys of the nodes on whose behalf the sender acts, the first one first
     key     idempotency key
     scope   the ``KeyScope`` of that key
-    task    the id of a durable task that may ask when the handler has ended; it is not inherited
+    task    the id of a durable task, or of a handler that works for one, which may ask when the handler has ended
     via     the brokers and meshes that a bridged message has passed; messages that it causes do not inherit it
     sent    the ``Envelope`` of a message; it is not inherited either
 

@@ -216,7 +216,10 @@ class Claim:
 
         async def wait() -> None:
             await work()
-            self._end_work()
+            put_off = self._put_off or []
+            self._put_off = None
+            for give_up in put_off:
+                give_up()
 
         if not self.ended.is_set():
             self._put_off = []
@@ -228,12 +231,6 @@ class Claim:
             give_up()
         else:
             self._put_off.append(give_up)
-
-    def _end_work(self) -> None:
-        put_off = self._put_off or []
-        self._put_off = None
-        for give_up in put_off:
-            give_up()
 
     def on_takeover(self, successor: Claim) -> None:
         """Give way to a later attempt of its task on this node, which follows the same work."""
@@ -347,8 +344,9 @@ class Claim:
 
     def on_stop(self) -> None:
         """React to the stop of the node or client."""
-        self._end_work()
         self.lose("its node or client has stopped")
+        if self._put_off is not None:
+            self._let_expire()  # the work under it may go on, in a thread or on another node
         self.abandon()
 
     # -- in the background -------------------------------------------------------------------------------------------

@@ -11,7 +11,7 @@ to a recorded block, it gets the same fencing token:
   operation in the block raises ``LeaseLost``. After such an operation, its exit does too.
 
 A lock stays held after its block while a step that began there still runs: see ``block_work``. The journal shows the
-end of the block at once, since that work ends with its process.
+end of the block at once, so the next owner does not take that lease over. It then expires.
 
 A block that another error ends keeps its lock for the next attempt, but a failed task frees it. If the block has
 results and another caller has had the lock, a retry holds the task. Only a person may waive this rule, or repeat a

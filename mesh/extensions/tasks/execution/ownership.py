@@ -236,10 +236,14 @@ class Ownership:
         """
         # A thread cannot be cancelled. If it did not count, timeouts would pile up threads beyond the agent's limit.
         self._slots.take()
+        ended.add_done_callback(lambda _: self._slots.give())
+        self.follow(name, ended)
+
+    def follow(self, name: object, ended: asyncio.Future[Any]) -> None:
+        """Count work as running until ``ended``. ``name`` is as for ``hold_slot``."""
         self.threads[name] = ended
 
         def release(_: object) -> None:
-            self._slots.give()
             # A later try of the step may have left a thread under the same name.
             if self.threads.get(name) is ended:
                 del self.threads[name]

@@ -1,8 +1,7 @@
 """Follows the requests of a step whose handlers may go on without their caller.
 
-A cancel, a timeout or a lost link stops neither a thread nor a handler with a key. So each request names its task,
-and the handler's node answers ``CALL_END`` when that work has ended. As with a thread, the owner waits for as long as
-it can. For a ``once`` the journal also names the node, so that the undos wait for it if the owner cannot.
+As with a thread, the owner waits for that work: see ``core/handler_ends.py``. For a ``once`` the journal also names the
+node, so that the next owner and the undos wait for it if this owner cannot.
 """
 
 from __future__ import annotations
@@ -10,18 +9,16 @@ from __future__ import annotations
 import asyncio
 import weakref
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 
 from gossamer.mesh.base.durations import ONCE_CALL_S
-from gossamer.mesh.base.errors import AnswerLost, MeshError, RequestTimeout
-from gossamer.mesh.base.retry_hints import LATE, hint_of
 from gossamer.mesh.core.extension import Context
 from gossamer.mesh.core.function_threads import HERE, JOBS
-from gossamer.mesh.extensions.agents.extension import CALL_END, AgentsExtension
-from gossamer.mesh.extensions.tasks.execution.ownership import ONCE_S, Ownership
+from gossamer.mesh.core.handler_ends import may_outlive, watch_handlers
+from gossamer.mesh.extensions.agents.extension import AgentsExtension
+from gossamer.mesh.extensions.tasks.execution.ownership import Ownership
 from gossamer.mesh.extensions.tasks.journal.entries import Reached
 from gossamer.transport.identity import NodeId
-from gossamer.transport.tasks import start_later
 
 CHECK_S = 1.0  # between checks whether the journal is lost
 
@@ -45,16 +42,19 @@ class RemoteWork:
             return
         task_id = own.journal.status.id
         context = AgentsExtension.of(HERE.get()).context
-        is_recorded = bool(ONCE_CALL_S.get()) and own.journal.status.is_in_saga and node != context.id
+        is_recorded = bool(ONCE_CALL_S.get()) and node != context.id
         if is_recorded:
             await self._record(own, node)
             self._unanswered[node] += 1
         try:
             yield task_id
         except (Exception, asyncio.CancelledError) as error:
-            if isinstance(error, AnswerLost | RequestTimeout | asyncio.CancelledError) or hint_of(error) == LATE:
-                is_recorded = False  # it stays unanswered
-                jobs.follow(start_later(_wait(context, node, task_id), "end of a call"))
+            if may_outlive(error):
+                if is_recorded:
+                    is_recorded = False  # it stays unanswered
+                    _follow_once(own, context, self._name, node)
+                else:
+                    jobs.follow(watch_handlers(context, node, task_id, is_once=False))
             raise
         finally:
             if is_recorded:
@@ -78,7 +78,17 @@ class RemoteWork:
             own.journal.defer(Reached(self._name, nodes))  # it is sent with the outcome
 
 
-async def _wait(context: Context, node: NodeId, task_id: str) -> None:
-    # A silent node must not keep a slot or a lock of this one.
-    with suppress(MeshError):
-        await context.request(node, CALL_END, task_id, timeout=ONCE_S)
+def follow_former_owners(own: Ownership) -> None:
+    """Count the handlers that earlier owners have left as work of their ``once``, so that its locks stay held."""
+    status = own.journal.status
+    if status.is_bare:
+        return
+    for name, nodes in status.undos.reached.items():
+        for node in nodes:
+            _follow_once(own, AgentsExtension.of(HERE.get()).context, name, NodeId.parse(node))
+
+
+def _follow_once(own: Ownership, context: Context, name: str, node: NodeId) -> None:
+    ended = watch_handlers(context, node, own.journal.status.id, is_once=True)
+    # This takes no slot, or one silent provider would bring all its callers to a halt for an hour.
+    own.follow((name, ended), ended)

@@ -37,6 +37,7 @@ from gossamer.mesh.extensions.tasks.execution.context import TaskContext
 from gossamer.mesh.extensions.tasks.execution.dry_run import SECOND_REPLAY_S, may_pass_added_steps
 from gossamer.mesh.extensions.tasks.execution.ownership import ONCE_S, Ownership
 from gossamer.mesh.extensions.tasks.execution.parking import Parking
+from gossamer.mesh.extensions.tasks.execution.remote_work import follow_former_owners
 from gossamer.mesh.extensions.tasks.execution.replay import RETRY_MAX_S, STEP_CHARS_MAX, bounded_names
 from gossamer.mesh.extensions.tasks.execution.step_options import UNDO_RETRY_S
 from gossamer.mesh.extensions.tasks.execution.takeover import Quarantine, grace_left_s, is_suspect, may_be_blocked
@@ -266,6 +267,7 @@ class TaskRun:
             await self._wait_for_keepers(self._journal.write(Filled("", Raw(filled.encoded))))
         if not self.status.is_bare and self.status.child_records:
             self.children().watch_all()
+        follow_former_owners(self.own)
         if self.offer.is_takeover:
             self.own.on_takeover()
         last_entry = await self._make_attempts(function, filled.encoded)

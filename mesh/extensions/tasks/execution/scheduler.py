@@ -21,7 +21,7 @@ from math import inf, isfinite
 from typing import Any, Protocol
 
 from gossamer.mesh.base.own_code import is_own_code
-from gossamer.mesh.core.function_threads import run_in_executor_with_jobs
+from gossamer.mesh.core.function_threads import report_jobs
 from gossamer.mesh.extensions.tasks.execution.blocked_loop import Stopwatch
 from gossamer.mesh.extensions.tasks.execution.pace import FunctionClock, TimerStart
 from gossamer.transport.tasks import OBSERVER, unobserved_context
@@ -61,7 +61,7 @@ class LoopHooks:
         self._set("call_at", self._call_at)
         self._set("call_later", self._call_later)
         self._set("create_task", self._create_task)
-        self._set("run_in_executor", run_in_executor_with_jobs(loop))
+        report_jobs(loop)
 
     @classmethod
     def of(cls, loop: asyncio.AbstractEventLoop) -> LoopHooks:

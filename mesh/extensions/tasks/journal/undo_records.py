@@ -16,7 +16,7 @@ class UndoRecords:
     pending: list[UndoRecorded] = field(default_factory=list)  # a stack of those that are neither ended nor discarded
     started: str = ""  # the last one whose task may exist
     ends: dict[str, UndoEnded] = field(default_factory=dict)
-    reached: dict[str, tuple[str, ...]] = field(default_factory=dict)  # by ``once``, the nodes that the undos wait for
+    reached: dict[str, tuple[str, ...]] = field(default_factory=dict)  # by ``once``, the nodes that may still serve it
 
     def add(self, entry: UndoRecorded) -> None:
         self.recorded[entry.id] = entry

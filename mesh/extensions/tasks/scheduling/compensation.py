@@ -8,17 +8,15 @@ same task, and continues from there.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import partial
 from itertools import chain
 from random import Random
 from typing import Protocol
 
-from gossamer.mesh.base.errors import MeshError, NoHandler
+from gossamer.mesh.base.errors import MeshError
 from gossamer.mesh.base.loggers import escaping_logger
 from gossamer.mesh.core.extension import Context
-from gossamer.mesh.extensions.agents.extension import CALL_END
+from gossamer.mesh.core.handler_ends import wait_for_handlers
 from gossamer.mesh.extensions.storage.errors import KeepersUnreachable
 from gossamer.mesh.extensions.tasks.api.handle import TaskHandle
 from gossamer.mesh.extensions.tasks.journal.advice import undo_failure
@@ -38,7 +36,6 @@ POLL_S = 0.05  # the first pause while a child still runs; it doubles
 POLL_MAX_S = 5.0
 UNREACHABLE_S = 60.0  # guess: for a child whose keepers are down. One that was removed looks the same meanwhile
 OTHER_NODE_S = 3600.0  # as long as an owner waits for a ``once`` of its own
-ANSWER_S = 5.0  # a node that still works for the task is asked again after this time
 ERROR_CHARS_MAX = 500
 
 log = escaping_logger("gossamer.tasks")
@@ -134,10 +131,10 @@ async def _cancel(handle: TaskHandle, undo: UndoRecorded, by: str) -> UndoEnded:
 async def _wait_for_effects(tasks: Tasks, parent: Status, rng: Random) -> None:
     """Return when ``parent`` and the tasks below it can have no effect any more. Its end has canceled the open ones."""
     for owner, at_ms in parent.owner.silent_at:
-        await _wait_while(tasks, partial(tasks.worker.may_work_on, NodeId.parse(owner), parent.id), at_ms, rng)
+        await _wait_for_owner(tasks, NodeId.parse(owner), parent.id, await _left_s(tasks, at_ms), rng)
     for node in dict.fromkeys(chain(*parent.undos.reached.values())):
-        may_work = partial(_may_serve, tasks.root_context, NodeId.parse(node), parent.id)
-        await _wait_while(tasks, may_work, parent.ended_ms or 0, rng)
+        left_s = await _left_s(tasks, parent.ended_ms or 0)
+        await wait_for_handlers(tasks.root_context, NodeId.parse(node), parent.id, left_s)
     for child in [*parent.child_records.values()]:
         is_complete = child.end is not None and child.end.state == "completed"
         if not child.started.is_detached and not is_complete:
@@ -145,28 +142,19 @@ async def _wait_for_effects(tasks: Tasks, parent: Status, rng: Random) -> None:
                 await _wait_for_effects(tasks, await _at_rest(tasks, child, rng), rng)
 
 
-async def _wait_while(tasks: Tasks, may_work: Callable[[], Awaitable[bool]], since_ms: int, rng: Random) -> None:
-    """Wait while another node ``may_work``, until an hour after ``since_ms``."""
-    waited_s = max(0, await tasks.store.records.clock.now_ms() - since_ms) / 1000
+async def _left_s(tasks: Tasks, since_ms: int) -> float:
+    """Return how much longer to wait for another node, if the wait began at ``since_ms``."""
+    return OTHER_NODE_S - max(0, await tasks.store.records.clock.now_ms() - since_ms) / 1000
+
+
+async def _wait_for_owner(tasks: Tasks, owner: NodeId, task_id: str, limit_s: float, rng: Random) -> None:
     backoff = Backoff(POLL_S, POLL_MAX_S, rng)
     with suppress(TimeoutError):
-        async with asyncio.timeout(OTHER_NODE_S - waited_s):
-            while await may_work():
+        async with asyncio.timeout(limit_s):
+            while await tasks.worker.may_work_on(owner, task_id):
                 # No event reports the end of work on another node.
                 with Upkeep():
                     await asyncio.sleep(backoff.next_s())
-
-
-async def _may_serve(context: Context, node: NodeId, task_id: str) -> bool:
-    """Return False if ``node`` is known to work on no request of the task, or cannot tell because it runs 0.8."""
-    peer = context.peers.get(node)
-    if context.members.is_retired(node) or (peer is not None and peer.has_ended):
-        return False
-    try:
-        await context.request(node, CALL_END, task_id, timeout=ANSWER_S)
-    except MeshError as error:
-        return not isinstance(error, NoHandler)
-    return False
 
 
 async def _at_rest(tasks: Tasks, child: Child, rng: Random) -> Status:

@@ -1,7 +1,8 @@
-"""No default timeout ends the call of a `once`, and no undo overtakes a capability that runs on another node."""
+"""No default timeout ends the call of a `once`, and no undo or next holder of a lock overtakes its handler."""
 
 import asyncio
 import time
+from contextlib import suppress
 
 import pytest
 
@@ -125,7 +126,7 @@ def test_an_undo_waits_for_a_function_that_outlives_its_call(pay, options):
     assert ledger == ["charge", "refund"]
 
 
-def order_in_trouble(pay, trouble, *, is_plain=True, seconds=200):
+def order_in_trouble(pay, trouble, *, is_plain=True, seconds=200, has_broker=False):
     """Return the times in the ledger of a saga whose charge is under way when ``trouble(world, worker, bank)`` begins.
 
     The bank keeps no task, so the three other nodes can always go on without it.
@@ -152,6 +153,9 @@ def order_in_trouble(pay, trouble, *, is_plain=True, seconds=200):
         await pay(ctx)
         raise RuntimeError("sold out")
 
+    async def relay() -> None:
+        await shop.node.call("charge")
+
     async def refund() -> None:
         note("refund")
 
@@ -162,6 +166,9 @@ def order_in_trouble(pay, trouble, *, is_plain=True, seconds=200):
         provider.node.add(bank)
         provider.node.on("charge")(lambda request: charge())
         provider.node.on_message(lambda message: charge())
+        provider.node.on("charge in thread")(lambda request: asyncio.to_thread(charge_in_thread))
+        (broker,) = world.spawn(names=["broker"], data=None) if has_broker else (provider,)
+        broker.node.add(Agent("broker")).capability("relay")(relay)
         for host in shops:
             agent = host.node.add(Agent("shop"))
             agent.task("buy", retries=0)(buy)
@@ -217,6 +224,16 @@ def test_an_undo_waits_for_a_provider_that_its_worker_has_lost_sight_of(way, tro
     assert ledger["charge"] < ledger["refund"] < ledger["charge"] + 30
 
 
+@pytest.mark.parametrize("trouble", [kill_worker, stop_worker])
+@pytest.mark.parametrize("way", ["thread", "own node", "third node"])
+def test_an_undo_waits_for_the_work_that_a_cancelled_handler_was_awaiting(way, trouble):
+    def pay(ctx):
+        return ctx.once("pay", shop.node.request, "bank", "charge in thread")
+
+    ledger = order_in_trouble(pay if way == "thread" else WAYS["relayed"], trouble, has_broker=way == "third node")
+    assert ledger["charge"] < ledger["refund"] < ledger["charge"] + 30
+
+
 def test_an_undo_waits_an_hour_for_a_provider_that_stays_silent():
     ledger = order_in_trouble(WAYS["call"], lambda world, worker, bank: bank.crash())
     assert 3600 < ledger["refund"] < 3700
@@ -234,3 +251,69 @@ def test_an_undo_does_not_wait_for_a_silent_provider_that_has_answered():
 
     ledger = order_in_trouble(pay, lambda world, worker, bank: bank.crash(), seconds=1)
     assert ledger["charge"] < ledger["refund"] < 90
+
+
+def withdraw_twice(withdraw, trouble, *, seconds=25):
+    """Return the bank's ledger of two tasks with one lock. ``trouble`` meets the first, which takes ``seconds``."""
+    ledger = []
+    workers = []
+    bank = Agent("bank")
+
+    @bank.capability("withdraw")
+    def update_balance(seconds: int) -> None:
+        ledger.append("read")
+        time.sleep(seconds)
+        ledger.append("write")
+
+    async def pay(ctx: TaskContext, seconds: int) -> None:
+        async with shop.node.lock("account", ttl=30):
+            workers.append(shop.node.name)
+            await withdraw(ctx, seconds)
+
+    with World(seed=1, skip_idle=True) as world:
+        shops = world.spawn(3)
+        (provider,) = world.spawn(names=["bank"], data=None)
+        provider.node.add(bank)
+        for host in shops:
+            host.node.add(Agent("shop")).task("pay", retries=0)(pay)
+        world.run_for(5)
+        world.run(shops[0].node.voters.found(*(host.name for host in shops)))
+        world.run(shops[0].node.submit("pay", {"seconds": seconds}))
+        world.run_until(lambda: ledger, within=10)
+        worker = next(host for host in shops if host.name == workers[0])
+        other = next(host for host in shops if host is not worker)
+        world.run_in(other, other.node.submit("pay", {"seconds": 1}))
+        world.run_for(2)
+        trouble(world, worker, provider)
+        world.run_until(lambda: len(ledger) == 4, within=seconds + 30)
+    return ledger
+
+
+def withdraw(ctx, seconds):
+    return ctx.once("withdraw", shop.node.call, "withdraw", {"seconds": seconds})
+
+
+async def withdraw_in_step(ctx, seconds):
+    async def step():
+        await withdraw(ctx, seconds)
+
+    await ctx.options(retries=0).step("step", step)
+
+
+def isolate_worker(world, worker, bank):
+    with world.partition([worker], [host for host in world.nodes if host is not worker]):
+        world.run_for(12)
+
+
+@pytest.mark.parametrize("trouble", [kill_worker, stop_worker, isolate_worker, isolate_bank])
+@pytest.mark.parametrize("way", [withdraw, withdraw_in_step])
+def test_a_lock_stays_held_while_the_handler_of_its_once_runs(way, trouble):
+    assert withdraw_twice(way, trouble, seconds=100) == ["read", "write"] * 2
+
+
+def test_a_stop_does_not_release_a_lock_whose_once_has_outlived_the_block():
+    async def give_up(ctx, seconds):
+        with suppress(TimeoutError):
+            await asyncio.wait_for(withdraw(ctx, seconds), 1.5)
+
+    assert withdraw_twice(give_up, stop_worker) == ["read", "write"] * 2
