@@ -358,7 +358,11 @@ class Step:
         await self._wait_for_function()
         if isinstance(self._error, _Withdrawn):
             await self._clear_start()
-            await attempt.cleanup.stop_for_cancel(operation)
+            if self._is_canceled:
+                await attempt.cleanup.stop_for_cancel(operation)
+            # The task moves here, and its next owner makes the call.
+            await attempt.safe_point(operation)
+            await self._start_once()
 
     async def _wait_for_function(self) -> None:
         """Run the function of a ``once`` in an asyncio task of its own, so that a cancel ends only this wait."""
@@ -418,6 +422,10 @@ class Step:
         """Whether the function is ``node.call``. Any other may have had an effect before its call is refused."""
         return node_method(self._function) == "call"
 
+    @property
+    def _is_canceled(self) -> bool:
+        return self._attempt.status.request.do == "cancel" and not self._operation.is_cleanup
+
     def _can_be_handed_over(self) -> bool:
         """Return whether a stop has interrupted this ``once`` while all providers were refusing its call."""
         attempt = self._attempt
@@ -430,7 +438,10 @@ class Step:
         operation = self._operation
         if not operation.is_once or operation.is_called_by_once:
             return False
-        return not operation.is_open or (self._attempt.status.request.do == "cancel" and not operation.is_cleanup)
+        if self._is_canceled or not operation.is_open:
+            return self._has_undo
+        # A call that is accepted during the grace period of a stop may not end in it.
+        return self._attempt.own.is_leaving and self._attempt.why is None
 
     async def _clear_start(self) -> None:
         """Record that the ``once`` has not run."""
@@ -536,7 +547,7 @@ class Step:
             # The timeout of an enclosing step waits for a ``once``.
             enclosing=None if operation.is_once else CURRENT_TRY.get(),
             on_provider_wait=partial(_on_provider_wait, attempt, self._name),
-            on_all_refused=partial(_on_all_refused, weakref.ref(self)) if self._has_undo and self._is_call else None,
+            on_all_refused=partial(_on_all_refused, weakref.ref(self)) if self._is_call else None,
         )
 
     def _encode(self, value: Any) -> None:

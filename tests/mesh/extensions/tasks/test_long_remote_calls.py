@@ -317,3 +317,36 @@ def test_a_stop_does_not_release_a_lock_whose_once_has_outlived_the_block():
             await asyncio.wait_for(withdraw(ctx, seconds), 1.5)
 
     assert withdraw_twice(give_up, stop_worker) == ["read", "write"] * 2
+
+
+@pytest.mark.parametrize("has_undo", [False, True])
+def test_a_stopping_worker_hands_over_a_call_that_would_be_accepted_in_its_grace_period(has_undo):
+    ledger = []
+    bank = Agent("bank")
+
+    @bank.capability("book", max_concurrency=1)
+    async def book(what: str) -> None:
+        await asyncio.sleep(8)
+        ledger.append(what)
+
+    @bank.task("refund")
+    async def refund() -> None:
+        ledger.append("refund")
+
+    async def buy(ctx: TaskContext) -> None:
+        if has_undo:
+            await ctx.undo("payment", "refund")
+        await ctx.once("pay", shop.node.call, "book", "charge")
+
+    with World(seed=1, skip_idle=True) as world:
+        worker, successor, provider = world.spawn(3)
+        worker.node.add(Agent("shop")).task("buy")(buy)
+        provider.node.add(bank)
+        world.run_for(2)
+        world.start_in(provider, provider.node.call("book", "audit"))
+        task = world.run(provider.node.submit("buy"))
+        world.run_for(2)
+        successor.node.add(Agent("shop")).task("buy")(buy)
+        worker.stop()
+        world.run_for(30)
+        assert (ledger, world.run(task.refresh()).state) == (["audit", "charge"], "completed")
