@@ -14,7 +14,6 @@ from gossamer.mesh.base.simulated_process import SIMULATED, WORLD_SECRET
 from gossamer.sim.base.faults import Fault, Overrides
 from gossamer.sim.base.occurrence import OWNER
 from gossamer.sim.base.seed import Source, chance, exponential
-from gossamer.sim.base.sharing import Shared
 from gossamer.sim.loop.loop import SimLoop
 from gossamer.sim.machine.ambient import Ambient
 from gossamer.sim.machine.env import OwnEnv, SimEnv, settle_disk
@@ -76,7 +75,6 @@ class WorldServices(Protocol):
     """The members of ``World`` that its nodes and hosts use."""
 
     _ambient: Ambient
-    _shared: Shared
     _real_sockets: RealSockets
     network: Network
     scheduler: Scheduler
@@ -88,6 +86,8 @@ class WorldServices(Protocol):
     on_boot: list[Callable[[SimNode[Any]], None]]
     on_start: list[Callable[[SimNode[Any]], None]]
 
+    @property
+    def _shared_modules(self) -> Sequence[str]: ...
     @property
     def loop(self) -> SimLoop: ...
     @property

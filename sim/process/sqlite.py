@@ -270,7 +270,8 @@ def _initialize(scheduler: Scheduler, original: Function, connection: Any, /, *a
         return
     if not isinstance(connection, _Connection):
         try:
-            connection.__class__ = _extended(type(connection), _Connection)
+            kind: Any = type(connection)
+            connection.__class__ = _extended(kind, _Connection)
         except TypeError:  # only an instance of a subclass has room for our attributes
             raise NotSimulated("sqlite3.Connection(…) would bypass the simulator: call sqlite3.connect(…)") from None
     database = _locate(scheduler, os.fsdecode(given.pop("database")))
