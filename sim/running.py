@@ -9,7 +9,7 @@ import sys
 import textwrap
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import nullcontext
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -58,7 +58,6 @@ class TimeControl:
     plan: Plan
     scheduler: Scheduler
     _ambient: Ambient
-    _real_sockets: RealSockets
 
     def __init__(self) -> None:
         self.waits: list[int] = []  # ns of each ``run_for``, in order, as the scenario asked for it
@@ -69,6 +68,10 @@ class TimeControl:
         self._starting: list[SimNode[Any]] = []  # hosts that have not run yet
         self._streams = ReplacedStreams()
         self._costly_queries = 0  # the test's queries for which a server has started a process
+
+    @cached_property
+    def _real_sockets(self) -> RealSockets:
+        return RealSockets(self.scheduler)
 
     def start_hosts(self) -> None:
         """Let new hosts start, before the test uses one. They start together, so that each finds the others."""

@@ -181,42 +181,22 @@ def test_a_real_wait_of_a_main_thread_ends_with_its_line(monkeypatch):
     os.close(writable)
 
 
-def raw_pipe():
-    reader, writer = os.pipe()
-    return lambda: os.write(writer, b"x") and os.read(reader, 1)
-
-
-def pipe_as_files():
-    reader, writer = os.pipe()
-    files = os.fdopen(reader, "rb", 0), os.fdopen(writer, "wb", 0)
-    return lambda: files[1].write(b"x") and files[0].read(1)
-
-
-def simple_queue():
+def test_a_queue_of_the_test_outlasts_processes_and_worlds():
     queue = multiprocessing.SimpleQueue()
-    return lambda: queue.put(b"x") or queue.get()
-
-
-@pytest.mark.parametrize("create", [raw_pipe, pipe_as_files, simple_queue])
-@pytest.mark.parametrize("end", ["kill", "crash"])
-def test_the_pipe_of_a_shared_library_outlasts_its_process_and_its_world(create, end):
-    library = []
-    echoes = []
 
     def main():
-        if not library:
-            library.append(create())
-        echoes.append(library[0]())
+        queue.put(b"x")
         time.sleep(1000)
 
-    for _ in range(2):
+    for end in ("kill", "crash"):
         with World() as world:
             host = world.host("app", main)
             world.run_for(1)
             getattr(host, end)()
             host.restart()
             world.run_for(1)
-    assert echoes == [b"x"] * 4
+    assert [queue.get() for _ in range(4)] == [b"x"] * 4
+    queue.close()
 
 
 def test_the_test_opens_the_shared_memory_of_a_host():

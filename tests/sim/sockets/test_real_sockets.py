@@ -359,7 +359,7 @@ def test_a_forked_seed_needs_no_privileges(server, listener):
 
         async def ask():
             answers.append(native_request(server))
-            if world._real_sockets._network is not None:
+            if Path("/proc/thread-self/ns/net").readlink() != real_network:
                 native_request(listener.getsockname())
 
         try:
@@ -374,6 +374,7 @@ def test_a_forked_seed_needs_no_privileges(server, listener):
     with World() as world:  # loads the modules, which another user may be unable to read
         world.run_for(1)
     python_request(server)
+    real_network = Path("/proc/thread-self/ns/net").readlink()
     result = run_forked(run, repeats_calls=False)
     if result is None:
         pytest.skip("the system allows no user namespace")
