@@ -18,6 +18,8 @@ def add_bench() -> None:
 
 def fix_hash_seed() -> None:
     """Start this command again with a fixed hash seed, unless one is set, so that sets have one order in all runs."""
+    from gossamer.transport.system.replace_process import replace_process
+
     command = [sys.executable, *sys.orig_argv[1:]]
     environ = dict(os.environ)
     if sys.flags.ignore_environment:
@@ -27,14 +29,7 @@ def fix_hash_seed() -> None:
     elif environ.get("PYTHONHASHSEED"):
         return
     environ["PYTHONHASHSEED"] = os.environ.get("PYTHONHASHSEED") or "0"
-    if os.name == "posix":
-        os.execve(sys.executable, command, environ)
-    # On Windows, ``execve`` would return to the shell at once, and lose the exit code.
-    import signal
-    import subprocess
-
-    signal.signal(signal.SIGINT, lambda *_: None)  # the child gets Ctrl-C too, and decides
-    sys.exit(subprocess.call(command, env=environ))
+    replace_process(command, environ)
 
 
 def main() -> None:
