@@ -39,6 +39,10 @@ def has_namespaces():
     return True
 
 
+def own_network():
+    return Path("/proc/thread-self/ns/net").readlink()
+
+
 def refuse_namespace():
     raise PermissionError
 
@@ -337,7 +341,7 @@ def test_real_work_of_the_simulator_has_the_real_network(private, server):
 
 def test_a_world_leaves_the_process_as_it_was(private, listener):
     def state():
-        return Path("/proc/thread-self/ns/net").readlink(), [*Path("/proc/self/fd").iterdir()], threading.enumerate()
+        return own_network(), [*Path("/proc/self/fd").iterdir()], threading.enumerate()
 
     with World():
         pass
@@ -359,7 +363,7 @@ def test_a_forked_seed_needs_no_privileges(server, listener):
 
         async def ask():
             answers.append(native_request(server))
-            if Path("/proc/thread-self/ns/net").readlink() != real_network:
+            if own_network() != real_network:
                 native_request(listener.getsockname())
 
         try:
@@ -374,7 +378,7 @@ def test_a_forked_seed_needs_no_privileges(server, listener):
     with World() as world:  # loads the modules, which another user may be unable to read
         world.run_for(1)
     python_request(server)
-    real_network = Path("/proc/thread-self/ns/net").readlink()
+    real_network = own_network()
     result = run_forked(run, repeats_calls=False)
     if result is None:
         pytest.skip("the system allows no user namespace")
