@@ -31,6 +31,7 @@ class FileSystem:
         self.folder = folder
         self.cache = PageCache(self.folder, rng, lambda: loop.now)
         self.written: dict[str, None] = {}  # the absolute paths at which the machine has changed a file
+        self.written_code: set[str] = set()  # the real paths of the Python files that it has changed
         self._used: set[str] = set()  # the real paths that were used since the last ``restamp``
         self._used_ns = 0  # the machine's time of that use
 
@@ -46,7 +47,9 @@ class FileSystem:
         """Record that these files now differ from the real ones of the same path."""
         for real in reals:
             path = self.folder.path_of(real)
-            if path != real and is_data(path):
+            if path != real and path.endswith(".py"):
+                self.written_code.add(real)
+            elif path != real and is_data(path):
                 self.written[path] = None
                 _WRITTEN[self] = None
 
@@ -94,6 +97,7 @@ class FileSystem:
     def wipe(self) -> None:
         """Discard all that the machine has written, so that it sees the real files again."""
         self.written.clear()
+        self.written_code.clear()
         _WRITTEN.pop(self, None)
         with self._loop.outside():
             self.cache.clear()

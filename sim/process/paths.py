@@ -7,7 +7,7 @@ is also a place at which a fault may strike.
 from __future__ import annotations
 
 import errno
-import importlib.machinery
+import importlib
 import os
 import re
 import ssl
@@ -17,6 +17,7 @@ import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
+from importlib.machinery import SOURCE_SUFFIXES, FileFinder, ModuleSpec, SourceFileLoader
 from importlib.util import find_spec
 from pathlib import Path
 from types import BuiltinFunctionType
@@ -473,16 +474,37 @@ for _name, _needs in {"dbm.dumb": "dbm", "dbm.gnu": "_gdbm", "dbm.ndbm": "_dbm"}
 
 
 @file_stand_in(vars(importlib)["_bootstrap"], "_find_spec")
-def _find_module(scheduler: Scheduler, original: Function, *args: Any, **options: Any) -> Any:
-    """Look for modules in the real project. An import hook may load its own modules meanwhile."""
-    with _importing(scheduler, is_installed=False):
-        return original(*args, **options)
+def _find_module(scheduler: Scheduler, original: Function, name: str, path: Any, *args: Any, **options: Any) -> Any:
+    """Look for a module among the real files, unless the machine has written it."""
+    own = _find_on_disk(scheduler, name, path)
+    if own is not None and _is_written_code(scheduler, own.origin):
+        return own
+    with _importing(scheduler, is_installed=False):  # an import hook may load its own modules meanwhile
+        return original(name, path, *args, **options) or own
 
 
-@file_stand_in(importlib.machinery.SourceFileLoader, "get_code")
+def _find_on_disk(scheduler: Scheduler, name: str, path: Any) -> ModuleSpec | None:
+    if scheduler.process is None or not scheduler.process.machine.files.written_code:
+        return None
+    for folder in sys.path if path is None else path:
+        # Python's own finders remember the real folders, for all machines.
+        finder = FileFinder(os.path.abspath(folder), (SourceFileLoader, SOURCE_SUFFIXES))
+        if (spec := finder.find_spec(name)) is not None:
+            return spec
+    return None
+
+
+def _is_written_code(scheduler: Scheduler, path: str | None) -> bool:
+    written = () if scheduler.process is None else scheduler.process.machine.files.written_code
+    return bool(written) and locate(scheduler, path).real in written
+
+
+@file_stand_in(SourceFileLoader, "get_code")
 def _load_code(scheduler: Scheduler, original: Function, loader: Any, fullname: str) -> Any:
+    if _is_written_code(scheduler, loader.path):
+        return loader.source_to_code(loader.get_data(loader.path), loader.path)
     with _importing(scheduler, is_installed=is_of_library(str(loader.path))):
-        if type(loader) is not importlib.machinery.SourceFileLoader:  # a subclass may rewrite the code
+        if type(loader) is not SourceFileLoader:  # a subclass may rewrite the code
             return original(loader, fullname)
         path = loader.get_filename(fullname)
         return code_of(path, loader.get_data(path), partial(original, loader, fullname))

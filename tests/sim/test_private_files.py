@@ -308,6 +308,22 @@ def test_a_file_follows_the_real_one_until_the_machine_changes_it(root, kind):
         assert on(world, node, settings.read_text) == "the second"
 
 
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_machine_imports_the_code_that_it_has_written(root, kind):
+    def install_and_import():
+        (root / "srv/own_plugin").mkdir()
+        (root / "srv/own_plugin/__init__.py").write_text("from own_settings import VALUE")
+        (root / "srv/own_settings.py").write_text("VALUE = 'written'")
+        with mock.patch.dict(sys.modules), mock.patch("sys.path", [*sys.path, str(root / "srv")]):
+            return __import__("own_plugin").VALUE
+
+    (root / "srv/own_settings.py").write_text("VALUE = 'real'")
+    before = fingerprint(root)
+    with World() as world:
+        assert on(world, machine(world, kind), install_and_import) == "written"
+    assert fingerprint(root) == before
+
+
 def test_the_null_device_works(root):
     Path("quiet").symlink_to(os.devnull)
     with World() as world:
