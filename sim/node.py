@@ -75,7 +75,6 @@ class WorldServices(Protocol):
     """The members of ``World`` that its nodes and hosts use."""
 
     _ambient: Ambient
-    _real_sockets: RealSockets
     network: Network
     scheduler: Scheduler
     source: Source
@@ -85,6 +84,9 @@ class WorldServices(Protocol):
     is_resealed: bool
     on_boot: list[Callable[[SimNode[Any]], None]]
     on_start: list[Callable[[SimNode[Any]], None]]
+
+    @property
+    def _real_sockets(self) -> RealSockets: ...
 
     @property
     def _shared_modules(self) -> Sequence[str]: ...
