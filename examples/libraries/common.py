@@ -6,9 +6,11 @@ from gossamer.sim import Nemesis, World, draw_plan
 RECOVERY_S = 180
 
 
-def inject_faults(world: World, seconds: float = 10, classes: list[str] | None = None) -> None:
+def inject_faults(
+    world: World, seconds: float = 10, classes: list[str] | None = None, storm: bool | None = None
+) -> None:
     """Let the seed choose faults. Afterwards, the network is healthy and all machines are on."""
-    nemesis = Nemesis(world, draw_plan(world, seconds, classes))
+    nemesis = Nemesis(world, draw_plan(world, seconds, classes, storm=storm))
     nemesis.run(seconds)
     nemesis.end()
 

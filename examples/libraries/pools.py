@@ -30,14 +30,14 @@ def finish_batch(futures: list[Future]) -> None:
     Path("finished").touch()
 
 
-def check_batches(world: World, program: str, *reload: str) -> None:
+def check_batches(world: World, program: str, *reload: str, storm: bool | None = None) -> None:
     """Check that ``program`` calls ``finish_batch`` before the kills and pauses, and again after them.
 
     Each process gets its own copy of the packages in ``reload``, and faults are also injected in their code.
     """
     finished = world.host("app", program, restart=True, reload=reload).path("finished")
     world.run_until(finished.exists, within=30)
-    inject_faults(world, classes=["kill", "pause"])
+    inject_faults(world, classes=["kill", "pause"], storm=storm)
     world.run_for(5)  # a batch that was almost finished does not show a recovery
     finished.unlink()
     world.run_until(finished.exists, within=RECOVERY_S)

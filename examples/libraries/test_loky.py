@@ -24,4 +24,4 @@ def render_pages() -> None:
 @scenario
 def test_loky(world: World) -> None:
     """A batch returns or raises, and later batches succeed."""
-    check_batches(world, "test_loky:render_pages", "loky")
+    check_batches(world, "test_loky:render_pages", "loky", storm=False)  # the manual names a plain seed
