@@ -1,5 +1,6 @@
 """Flask with SQLite over TLS, and a client with requests."""
 
+import socket
 import sqlite3
 import sys
 import time
@@ -20,6 +21,7 @@ def add():
 
 
 if sys.argv[1] == "server":
+    socket.setdefaulttimeout(10)  # or a client that loses power in a handshake would block `accept` for good
     app.run(host="0.0.0.0", port=443, ssl_context=("server.pem", "server.pem"))
 with requests.Session() as session:
     while True:
