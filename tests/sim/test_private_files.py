@@ -275,10 +275,14 @@ def test_the_exit_handlers_of_a_spawned_node_run_at_its_stop_and_on_its_files(ro
 
 
 def test_work_that_a_crash_completes_changes_no_real_file(root):
-    before = fingerprint(root)
+    def make(name, **options):
+        envs.append(options["env"])
+        return Node(name, **options)
+
+    envs, before = [], fingerprint(root)
     with World() as world:
-        (node,) = world.spawn()
-        node._env.offload(lambda: write("a", "w"), print)
+        (node,) = world.spawn(program=make)
+        envs[0].offload(lambda: write("a", "w"), print)
         node.crash("kept")
         assert node.path("a").read_text() == "new"
     assert fingerprint(root) == before
