@@ -19,6 +19,7 @@ from typing import Any, Literal, NamedTuple
 from urllib.parse import parse_qsl, unquote, urlsplit
 from weakref import WeakSet
 
+from gossamer.mesh.base.own_code import is_own_code
 from gossamer.sim.base.errors import NotSimulated
 from gossamer.sim.machine.file_system import refuse_if_private
 from gossamer.sim.machine.machine import Process
@@ -265,7 +266,9 @@ allow_new_constructor(sqlite3.Connection)
 def _initialize(scheduler: Scheduler, original: Function, connection: Any, /, *args: Any, **options: Any) -> None:
     given = dict(zip(_PARAMETERS, args, strict=False)) | options
     process = scheduler.process
-    if process is None or "database" not in given:
+    # The index of a table in memory is part of its document, which a test can still read after the node has stopped.
+    is_index = given.get("database") == ":memory:" and is_own_code(type(connection).__module__)
+    if process is None or "database" not in given or (is_index and not isinstance(connection, _Connection)):
         original(connection, *args, **options)
         return
     if not isinstance(connection, _Connection):
