@@ -194,7 +194,7 @@ def test_a_refused_world_leaves_asyncio_alone() -> None:
     asyncio.run(asyncio.sleep(0))
 
 
-def test_files_and_drivers_work_and_are_listed_once(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_the_app_of_a_node_has_private_files_and_names_it_in_its_log(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
         (tmp_path / "orders").write_text("tea")
         with closing(sqlite3.connect(":memory:")) as database:
@@ -206,8 +206,8 @@ def test_files_and_drivers_work_and_are_listed_once(tmp_path: Path, caplog: pyte
         assert not world.warnings
         for node in nodes:
             world.run_in(node, main())
-    files, driver = world.warnings
-    assert "orders by n1" in files and "sqlite3" in driver
+        assert [node.path(tmp_path / "orders").read_text() for node in nodes] == ["tea", "tea"]
+    assert not world.warnings and [path.name for path in tmp_path.iterdir()] == ["of the test"]
     assert re.search(r"\[n2\] .*found 7", caplog.text) and "found 7" in caplog.messages
 
 
