@@ -7,12 +7,14 @@ import itertools
 import os
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import nullcontext
+from functools import partial
 from pathlib import Path
 from typing import Any, Generic, Literal, Protocol
 
 from gossamer.mesh.base.simulated_process import SIMULATED, WORLD_SECRET
 from gossamer.sim.base.faults import Fault, Overrides
 from gossamer.sim.base.occurrence import OWNER
+from gossamer.sim.base.process_globals import ProcessGlobals
 from gossamer.sim.base.seed import Source, chance, exponential
 from gossamer.sim.loop.loop import SimLoop
 from gossamer.sim.machine.ambient import Ambient
@@ -20,8 +22,11 @@ from gossamer.sim.machine.env import OwnEnv, SimEnv, settle_disk
 from gossamer.sim.machine.machine import Machine, Process
 from gossamer.sim.machine.network import Network
 from gossamer.sim.machine.storage import Fate, SimStorage
+from gossamer.sim.process.app_modules import AppModules
+from gossamer.sim.process.entry_point import reloading
 from gossamer.sim.process.file_calls import using_files_of
 from gossamer.sim.process.libraries import adapt_libraries
+from gossamer.sim.process.modules import AppGlobals
 from gossamer.sim.process.real_sockets import RealSockets
 from gossamer.sim.process.scheduler import Scheduler
 from gossamer.sim.process.shutdown import run_exit_handlers
@@ -123,7 +128,13 @@ class SimNode(Generic[P]):
     """
 
     def __init__(
-        self, world: WorldServices, machine: Machine, factory: Factory, data: str | None, options: dict[str, Any]
+        self,
+        world: WorldServices,
+        machine: Machine,
+        factory: Factory,
+        data: str | None,
+        options: dict[str, Any],
+        app: AppModules | None = None,
     ) -> None:
         self._world = world
         self.machine = machine
@@ -131,6 +142,7 @@ class SimNode(Generic[P]):
         self._label = machine.name  # names the program in faults and errors
         self._process: Process | None = None
         self._factory = factory
+        self._app = app  # the rules for its modules, if each start loads the program anew
         self._data = data  # the program's directory on the simulated disk
         self._options = options  # the program's other arguments
         self.node: P
@@ -218,7 +230,7 @@ class SimNode(Generic[P]):
         env = self._env = SimEnv(process, self._world.network, self._world.suite)
         if not self._options.keys() & {"secret", "open", "invite"}:
             env.default_secret = SECRET
-        build = lambda: self._factory(self.name, env=env, data=self._data, **self._options)  # noqa: E731
+        build = partial(self._program_for(process), self.name, env=env, data=self._data)
         with nullcontext() if self._world.loop.is_running() else using_files_of(self._world.scheduler, process):
             self.node = process.context.run(build)
         self._world.note(f"start {self.machine.epoch}", self.name)
@@ -236,6 +248,24 @@ class SimNode(Generic[P]):
                 callback(self)
 
         return start()
+
+    def _program_for(self, process: Process) -> Factory:
+        """Return the program with its options. One that is loaded anew gives ``process`` modules of its own."""
+        program = partial(self._factory, **self._options)
+        if self._app is None:
+            return program
+        before = ProcessGlobals.switch(None)  # another process may be restarting this one
+        try:
+            # The options may have changed, and one that is a class of the app is replaced by its new copy too.
+            found = reloading(program, self._app)
+        finally:
+            ProcessGlobals.switch(before)
+        if found is None:
+            return program
+        own_program, app = found
+        own = process.globals = process.callback_globals = AppGlobals(self._world.loop, app)
+        process.on_end[lambda _: own.disarm_finalizers()] = None
+        return lambda *args, **options: own.call(partial(own_program, *args, **options))
 
     def crash(self, disk: Disks = "drawn") -> Fault:
         """Cut the machine's power. No ``finally`` block runs, and its peers are not notified.

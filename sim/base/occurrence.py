@@ -12,6 +12,8 @@ from typing import Any, Protocol
 
 import msgspec
 
+from gossamer.sim.base.process_globals import ProcessGlobals
+
 
 class Owner(Protocol):
     """A process, as the loop sees it. Its callbacks are held while it is paused, and never run once it is dead."""
@@ -19,6 +21,7 @@ class Owner(Protocol):
     alive: bool
     running: bool  # whether its callbacks may run now
     held: list[Any] | None  # the callbacks that became due while it was not running
+    callback_globals: ProcessGlobals | None  # in place during each of its callbacks
 
 
 OWNER: contextvars.ContextVar[Owner | None] = contextvars.ContextVar("gossamer_sim_owner", default=None)

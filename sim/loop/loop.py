@@ -278,7 +278,10 @@ class SimLoop(IsolatedLoop):
             self.on_wait(owner, handle, True)
         if owner is None or owner.running:
             try:
-                handle._run()
+                if owner is None or owner.callback_globals is None:
+                    handle._run()
+                else:
+                    owner.callback_globals.call(handle._run)
             except SystemExit as error:
                 if owner is None:
                     raise
@@ -323,7 +326,9 @@ class SimLoop(IsolatedLoop):
             self._withhold(owner, Occurrence(partial(callback, *args), owner, context))
             return
         try:
-            if context is None:
+            if owner is not None and owner.callback_globals is not None:
+                owner.callback_globals.call(callback if context is None else partial(context.run, callback), *args)
+            elif context is None:
                 callback(*args)
             else:
                 context.run(callback, *args)
@@ -446,7 +451,9 @@ class SimLoop(IsolatedLoop):
                     continue
                 occurrence.callback = None
                 try:
-                    if context is None:
+                    if owner is not None and owner.callback_globals is not None:
+                        owner.callback_globals.call(callback if context is None else partial(context.run, callback))
+                    elif context is None:
                         callback()
                     else:
                         context.run(callback)

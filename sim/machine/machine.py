@@ -17,6 +17,7 @@ from weakref import WeakKeyDictionary
 
 from gossamer.mesh.base.simulated_process import SIMULATED
 from gossamer.sim.base.occurrence import OWNER, Occurrence
+from gossamer.sim.base.process_globals import ProcessGlobals
 from gossamer.sim.base.seed import Seed, Source
 from gossamer.sim.base.sharing import Shared
 from gossamer.sim.loop.clock import Readings, WallClock
@@ -158,14 +159,15 @@ class Process:
 
     Internal: ``held``, ``missed``, ``stops``, ``source``, ``ambient``, ``context``, ``conduits``, ``offloaded``,
     ``leader``, ``siblings``, ``sibling``, ``event_loop``, ``adopt_context``, ``booted``, ``globals``, ``locals``,
-    ``on_end``, ``pid``, ``parent``, ``group``, ``session``, ``after_pause``, ``block``, ``unblock``.
+    ``on_end``, ``pid``, ``parent``, ``group``, ``session``, ``after_pause``, ``block``, ``unblock``,
+    ``callback_globals``.
     """
 
     __slots__ = (
         "__weakref__", "_is_blocked", "_next_step", "_paused_threads", "_step_ns", "_step_source", "alive", "ambient",
-        "booted", "conduits", "context", "event_loop", "globals", "group", "held", "leader", "locals", "loop",
-        "machine", "missed", "name", "offloaded", "on_end", "parent", "pid", "running", "session", "siblings", "source",
-        "stops",
+        "booted", "callback_globals", "conduits", "context", "event_loop", "globals", "group", "held", "leader",
+        "locals", "loop", "machine", "missed", "name", "offloaded", "on_end", "parent", "pid", "running", "session",
+        "siblings", "source", "stops",
     )  # fmt: skip
 
     def __init__(self, machine: Machine, name: str = "") -> None:
@@ -195,6 +197,7 @@ class Process:
         self.event_loop: asyncio.AbstractEventLoop = self.loop
         self.booted = 0  # the world's time at which its monotonic clock was zero
         self.globals: AbstractContextManager[object] = nullcontext()  # entered for each turn of its threads
+        self.callback_globals: ProcessGlobals | None = None  # the same, if its app runs on the world's loop
         self.locals: dict[object, Any] = {}  # what libraries would keep in globals, which all machines share
         self.on_end: dict[Callable[[Process], object], None] = {}  # an ordered set of the callbacks for ``end``
         self._is_blocked = False
@@ -222,7 +225,7 @@ class Process:
     @property
     def is_hosted(self) -> bool:
         """Whether ``world.host`` has started it."""
-        return not isinstance(self.leader.globals, nullcontext)
+        return self.leader.pid != 0
 
     def adopt_context(self) -> None:
         """Make the current context one of this process."""

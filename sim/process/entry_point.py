@@ -1,4 +1,4 @@
-"""Resolves the program of a simulated host: a function, ``"module:function"``, a module, or a script."""
+"""Resolves the program of a simulated machine: a function, ``"module:function"``, a module, or a script."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from enum import Enum
 from functools import partial
 from pathlib import Path
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from gossamer.sim.base.place import is_of_library
 from gossamer.sim.loop.bound import globals_of
@@ -25,6 +25,7 @@ from gossamer.sim.process.app_modules import AppModules, calling_modules, file_o
 from gossamer.sim.process.bytecode import code_of
 from gossamer.sim.process.patches import origin_of
 
+T = TypeVar("T")
 Main: TypeAlias = Callable[[], object] | str | os.PathLike[str]
 
 # How servers are told their app: ``api:app``, ``--app=shop.api:create()``.
@@ -70,12 +71,20 @@ def entry_point(main: Main, args: Collection[str], reloaded: Collection[str], sh
 
 
 def _function(main: Callable[[], object], app: AppModules) -> EntryPoint:
-    """An imported function is looked up again at each start, in the process's own copy of its module."""
     title = getattr(main, "__name__", "main")
+    function, own_app = reloading(main, app) or (main, replace(app, keeps_imported=True))
+    return EntryPoint(title, partial(_call, function), own_app)
+
+
+def reloading(main: Callable[..., T], app: AppModules) -> tuple[Callable[..., T], AppModules] | None:
+    """Return a function that calls the running process's own copy of ``main``, and the rules for that process.
+
+    Returns ``None`` unless ``main`` can be found in a module that is loaded anew.
+    """
     call = main if type(main) is partial else partial(main)
     name = _name_of(call.func, app)
     if name is None:
-        return EntryPoint(title, partial(_call, main), replace(app, keeps_imported=True))
+        return None
 
     # A class or a member of an enum would not equal that of the new copy. Other arguments may collect results.
     given = (*call.args, *call.keywords.values())
@@ -84,12 +93,13 @@ def _function(main: Callable[[], object], app: AppModules) -> EntryPoint:
     def own_copy(value: Any) -> Any:
         return pkgutil.resolve_name(found) if (found := names.get(id(value))) else value
 
-    def run() -> object:
-        function = pkgutil.resolve_name(name)
-        return function(*map(own_copy, call.args), **{key: own_copy(value) for key, value in call.keywords.items()})
+    def run(*args: Any, **options: Any) -> T:
+        function: Callable[..., T] = pkgutil.resolve_name(name)
+        keywords = {key: own_copy(value) for key, value in call.keywords.items()}
+        return function(*map(own_copy, call.args), *args, **keywords | options)
 
     package = package_of(name.partition(":")[0])
-    return EntryPoint(title, partial(_call, run), replace(app, program=(package, *app.program)))
+    return run, replace(app, program=(package, *app.program))
 
 
 def _name_of(value: Any, app: AppModules) -> str | None:

@@ -15,6 +15,7 @@ from typing import Any
 
 from gossamer.sim.base.place import is_of_library
 from gossamer.sim.loop.bound import globals_of
+from gossamer.sim.process.annotations import evaluate_annotations
 from gossamer.sim.process.app_modules import AppModules, file_of, is_installed, package_of, spec_of
 
 
@@ -150,5 +151,8 @@ class OwnModules:
         for name in sorted(sys.modules.keys() & names):
             if self.reloads(name, file_of(sys.modules[name])):
                 self._to_hide.append(name)
+                if not is_of_library(file_of(sys.modules[name])):
+                    with self._outside():
+                        evaluate_annotations(sys.modules[name])
             elif self._verdicts.get(package_of(name), True):
                 self._shared_parts.append(name)

@@ -194,7 +194,9 @@ def test_a_refused_world_leaves_asyncio_alone() -> None:
     asyncio.run(asyncio.sleep(0))
 
 
-def test_the_app_of_a_node_has_private_files_and_names_it_in_its_log(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_the_app_of_a_node_has_private_files_and_names_it_in_its_log(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     async def main() -> None:
         (tmp_path / "orders").write_text("tea")
         with closing(sqlite3.connect(":memory:")) as database:
