@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import os
 import stat
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -274,7 +275,7 @@ class PageCache:
             return inode.synced if fate is Fate.LOST else written
         # A truncation has reached the disk. The new bytes have overwritten what it left, up to a random position.
         old = inode.synced[: inode.untruncated]
-        same = len(old) if written.startswith(old) else len(os.path.commonprefix([old, written]))  # noqa: RUF071
+        same = bisect_left(range(len(old)), True, key=lambda last: not written.startswith(old[: last + 1]))
         share = 0.0 if self._rng().random() < EMPTY_CHANCE else self._rng().random()
         end = same + int(share * (len(written) - same))
         return written[:end] + old[end:]
