@@ -59,14 +59,16 @@ def file_stand_in(owner: object, *names: str, for_test: Callable[..., object] | 
     """Like ``stand_in``, for a call on files. If the test itself calls, ``for_test`` first gets the arguments."""
 
     def register(function: F) -> F:
-        make = partial(_dispatching, function, for_test)
+        make = partial(dispatching_files, function, for_test)
         STAND_INS.extend((owner, name, make) for name in names if hasattr(owner, name))
         return function
 
     return register
 
 
-def _dispatching(function: Function, for_test: Function | None, original: Function) -> Function:
+def dispatching_files(function: Function, for_test: Function | None, original: Function) -> Function:
+    """The replacement of ``original`` that ``file_stand_in`` describes."""
+
     def dispatch(*args: Any, **options: Any) -> Any:
         __tracebackhide__ = True
         scheduler = scheduler_for_files()

@@ -10,15 +10,15 @@ import os
 import platform
 import sys
 from collections.abc import Iterable, Iterator, MutableSet
-from functools import cache
-from types import FunctionType
+from functools import cache, partial
 from typing import Any
 
 from gossamer.sim.process.foreign_loops import refuse_foreign_loops
+from gossamer.sim.process.native_files import adapt_native_files
 from gossamer.sim.process.pids import adapt_psutil
 from gossamer.sim.process.prometheus import watch_metrics
 from gossamer.sim.process.scheduler import Scheduler
-from gossamer.sim.process.stand_ins import Function, dispatching, host_stand_in, stand_in
+from gossamer.sim.process.stand_ins import Function, change_in_place, dispatching, host_stand_in, stand_in
 
 # These keep their steps, channels and callbacks in sets, whose order depends on hashes and memory addresses.
 _ITERATE_OVER_SETS = ("celery.bootsteps", "kombu.asynchronous.hub", "kombu.transport.redis")
@@ -73,6 +73,7 @@ def adapt_libraries() -> None:
         module: Any = sys.modules.get(name)
         if hasattr(module, "_SemLock"):
             module._SemLock = _multiprocessing.SemLock
+    adapt_native_files()
     refuse_foreign_loops()
 
 
@@ -114,23 +115,9 @@ def _replace_loop(uvloop: Any) -> None:
 
     for name, function in (("run", run), ("new_event_loop", new_event_loop)):
         original = getattr(uvloop, name)
-        _change_in_place(original, function)  # a name that was imported earlier still refers to the original
+        # A name that was imported earlier still refers to the original.
+        change_in_place(original, partial(dispatching, function))
         setattr(uvloop, name, dispatching(function, original))
-
-
-def _change_in_place(target: Any, function: Function) -> None:
-    """Give a Python function a stand-in, which also applies to the references to it that were taken earlier."""
-
-    def forward(*args: Any, _replacement: Function, **options: Any) -> Any:
-        return _replacement(*args, **options)
-
-    if not isinstance(target, FunctionType) or target.__closure__:  # a test may have replaced it
-        return
-    original = FunctionType(target.__code__, target.__globals__, target.__name__, target.__defaults__)
-    original.__kwdefaults__ = target.__kwdefaults__
-    # The new code runs with the globals of ``target``, so it gets the replacement as a default argument.
-    target.__kwdefaults__ = {"_replacement": dispatching(function, original)}
-    target.__code__ = forward.__code__
 
 
 @host_stand_in(os, "getloadavg")

@@ -102,6 +102,13 @@ def locate(
     return Target(given, real, None, absolute, files.disk)
 
 
+def is_real_for_machine(scheduler: Scheduler, path: str) -> bool:
+    """Whether code that is not simulated may write to this path: it is shared, or leads into the machine's own disk."""
+    real = locate(scheduler, path, use="write").real
+    with scheduler.loop.outside():
+        return os.path.realpath(real) == os.path.realpath(path)
+
+
 def _is_stream(real: str) -> bool:
     """Whether a file of the kernel is one such as ``/dev/null``, which stores nothing."""
     if os.name == "nt" or _OPEN_DESCRIPTOR.fullmatch(real):

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from types import FunctionType
 from typing import Any, TypeVar
 
 from gossamer.sim.process.scheduler import Scheduler
@@ -61,3 +62,18 @@ def dispatching(function: Function, original: Function, *, only_on_hosts: bool =
         return function(scheduler, original, *args, **options)
 
     return dispatch
+
+
+def change_in_place(target: Any, make: Callable[[Function], Function]) -> None:
+    """Give a Python function a stand-in, which also applies to the references to it that were taken earlier."""
+
+    def forward(*args: Any, _replacement: Function, **options: Any) -> Any:
+        return _replacement(*args, **options)
+
+    if not isinstance(target, FunctionType) or target.__closure__:  # a test may have replaced it
+        return
+    original = FunctionType(target.__code__, target.__globals__, target.__name__, target.__defaults__)
+    original.__kwdefaults__ = target.__kwdefaults__
+    # The new code runs with the globals of ``target``, so it gets the replacement as a default argument.
+    target.__kwdefaults__ = {"_replacement": make(original)}
+    target.__code__ = forward.__code__

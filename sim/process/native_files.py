@@ -1,0 +1,177 @@
+"""Adapts the compiled libraries that open a path themselves, so that they use the machine's own files.
+
+Their writes bypass the page cache, so a power cut loses none of them.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from functools import cache, partial
+from pathlib import Path
+from typing import Any
+from weakref import ref
+
+from gossamer.sim.base.errors import NotSimulated
+from gossamer.sim.machine.machine import Process
+from gossamer.sim.process.file_calls import allow_new_constructor, dispatching_files
+from gossamer.sim.process.paths import is_real_for_machine, locate
+from gossamer.sim.process.scheduler import Scheduler
+from gossamer.sim.process.sql_paths import written_by_duckdb
+from gossamer.sim.process.stand_ins import Function, change_in_place
+
+
+def adapt_native_files() -> None:
+    """Adapt those that have been imported completely."""
+    for name, last_name, adapt in (
+        ("duckdb", "connect", _adapt_duckdb),
+        ("lmdb", "open", _adapt_lmdb),
+        ("h5py", "File", _adapt_h5py),
+        ("pyarrow", "OSFile", _adapt_pyarrow),
+    ):
+        if hasattr(module := sys.modules.get(name), last_name):
+            adapt(module)
+
+
+def _replace(owner: Any, function: Function, *names: str) -> None:
+    for name in names:
+        if hasattr(owner, name):
+            setattr(owner, name, dispatching_files(function, None, getattr(owner, name)))
+
+
+def _own_path(scheduler: Scheduler, path: Any) -> Any:
+    """Return the real path of the machine's copy of a file or folder, and give that its content."""
+    if scheduler.process is None or not isinstance(path, str | bytes | os.PathLike):
+        return path
+    target = locate(scheduler, path, use="write")
+    if target.disk is not None:
+        with scheduler.loop.outside():
+            target.disk.folder.fill_all(target.real)
+    return os.fsencode(target.real) if isinstance(path, bytes) else target.real
+
+
+def _opening(parameter: str, translate: Callable[[Scheduler, Any], Any] = _own_path) -> Function:
+    """Make the stand-in for a function that opens its first parameter, and returns something to close."""
+
+    def call(scheduler: Scheduler, original: Function, /, *args: Any, **options: Any) -> Any:
+        __tracebackhide__ = True
+        if args:
+            args = (translate(scheduler, args[0]), *args[1:])
+        elif parameter in options:
+            options[parameter] = translate(scheduler, options[parameter])
+        opened = original(*args, **options)
+        if (process := scheduler.process) is not None:
+            process.locals.setdefault(_close_all, []).append(ref(opened, process.locals[_close_all].remove))
+            process.on_end[_close_all] = None
+        return opened
+
+    return call
+
+
+def _close_all(process: Process) -> None:
+    """Release the locks and transactions of an ended process."""
+    for reference in [*process.locals[_close_all]]:
+        if (opened := reference()) is not None:
+            with suppress(Exception), process.loop.outside():  # each library has its own error for a closed file
+                opened.close()
+
+
+# -- DuckDB ------------------------------------------------------------------------------------------------------------
+
+
+@cache
+def _adapt_duckdb(duckdb: Any) -> None:
+    """Translate the path of a database. Other writes are refused, since SQL would read them back from real files."""
+    _replace(duckdb, _opening("database", _own_database), "connect")
+    for owner in (duckdb, duckdb.DuckDBPyConnection):
+        _replace(owner, _run_sql, "execute", "executemany", "sql", "query", "from_query")
+    _replace(duckdb.DuckDBPyRelation, _run_sql, "query")
+    _replace(duckdb.DuckDBPyRelation, _write_relation, "to_csv", "write_csv", "to_parquet", "write_parquet")
+    _replace(duckdb, _write_relation, "write_csv")
+
+
+def _own_database(scheduler: Scheduler, database: Any) -> Any:
+    if isinstance(database, str):
+        if database.startswith((":memory:", ":default:", "md:", "motherduck:")):
+            return database
+        database = os.path.expanduser(database)  # noqa: PTH111 - as DuckDB does, and "" stays a database in memory
+    return _own_path(scheduler, database)
+
+
+def _refuse_real_file(scheduler: Scheduler, path: Any) -> None:
+    __tracebackhide__ = True
+    if scheduler.process is None or (path and is_real_for_machine(scheduler, str(Path(path).expanduser()))):
+        return
+    file = "a file that is not named by a literal" if path is None else f"the real file {path}"
+    raise NotSimulated(
+        f"DuckDB would write {file}: give it an absolute path in the machine's tempfile.gettempdir(), or "
+        "host.path(name). To change a real file, name it in share=[Path(…)]"
+    )
+
+
+def _run_sql(scheduler: Scheduler, original: Function, /, *args: Any, **options: Any) -> Any:
+    __tracebackhide__ = True
+    for given in (*args, *options.values()):
+        sql = given.query if type(given).__name__ == "Statement" else given
+        for path in written_by_duckdb(sql) if isinstance(sql, str) else ():
+            _refuse_real_file(scheduler, path)
+    return original(*args, **options)
+
+
+def _write_relation(scheduler: Scheduler, original: Function, /, *args: Any, **options: Any) -> Any:
+    __tracebackhide__ = True
+    path = args[1] if len(args) > 1 else options.get("file_name", options.get("filename"))
+    _refuse_real_file(scheduler, path)
+    return original(*args, **options)
+
+
+# -- LMDB, h5py and pyarrow --------------------------------------------------------------------------------------------
+
+
+@cache
+def _adapt_lmdb(lmdb: Any) -> None:
+    real = lmdb.Environment
+    _replace(lmdb, _opening("path"), "open")
+    open_environment = lmdb.open
+
+    class Proxy(type):
+        """Stands for a class that allows no subclass, and opens its file in ``__new__``."""
+
+        def __call__(cls, *args: Any, **options: Any) -> Any:
+            return open_environment(*args, **options)
+
+        def __instancecheck__(cls, instance: object) -> bool:
+            return isinstance(instance, real)
+
+        def __getattr__(cls, name: str) -> Any:
+            return getattr(real, name)
+
+    lmdb.Environment = Proxy("Environment", (), {})
+    allow_new_constructor(real)
+    _replace(real, _copy_environment, "copy")
+
+
+def _copy_environment(scheduler: Scheduler, original: Function, env: Any, /, path: Any, *args: Any, **more: Any) -> Any:
+    return original(env, _own_path(scheduler, path), *args, **more)
+
+
+@cache
+def _adapt_h5py(h5py: Any) -> None:
+    _replace(h5py.h5f, _opening("name"), "open", "create")
+
+
+@cache
+def _adapt_pyarrow(pyarrow: Any) -> None:
+    """Every path passes one of two helpers on its way to C++, which looks them up when it is called."""
+
+    def translate(scheduler: Scheduler, original: Function, path: Any) -> Any:
+        path = original(path)
+        name = os.fsdecode(path).removeprefix("file://")
+        if "://" in name:
+            return path
+        return _own_path(scheduler, os.fsencode(name) if isinstance(path, bytes) else name)
+
+    _replace(pyarrow.lib, translate, "encode_file_path")
+    change_in_place(pyarrow.util._stringify_path, partial(dispatching_files, translate, None))

@@ -1,0 +1,122 @@
+"""The usual compiled libraries that open a path themselves change no real file."""
+
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from gossamer.sim import NotSimulated, World
+from tests.sim.test_host_disks import on
+from tests.sim.test_private_files import fingerprint
+
+pytestmark = [pytest.mark.posix, pytest.mark.filterwarnings("ignore::ResourceWarning")]
+
+left_open = []
+
+
+# Each adds a row to a file, and returns the number of its rows.
+def add_with_duckdb(duckdb, path):
+    left_open.append(db := duckdb.connect(path))
+    db.execute("CREATE TABLE IF NOT EXISTS t(v INT); INSERT INTO t VALUES (1); CHECKPOINT")
+    return db.sql("SELECT count(*) FROM t").fetchall()[0][0]
+
+
+def add_with_lmdb(lmdb, path):
+    left_open.append(env := lmdb.Environment(path=path, sync=False))
+    assert isinstance(env, lmdb.Environment)
+    with env.begin(write=True) as transaction:
+        transaction.put(bytes([env.stat()["entries"]]), b"")
+    return env.stat()["entries"]
+
+
+def add_with_h5py(h5py, path):
+    left_open.append(file := h5py.File(path, "a"))
+    file[str(len(file))] = 1
+    file.flush()
+    return len(file)
+
+
+def add_with_pandas(pandas, path):
+    pytest.importorskip("pyarrow")
+    count = len(pandas.read_parquet(path)) if Path(path).exists() else 0
+    pandas.DataFrame({"v": range(count + 1)}).to_parquet(path)
+    return len(pandas.read_parquet(path))
+
+
+def arrow_with(write, read):
+    def add(module, path):
+        count = len(getattr(module, read)(path)) if Path(path).exists() else 0
+        getattr(module, write)(pytest.importorskip("pyarrow").table({"v": [1] * (count + 1)}), path)
+        return len(getattr(module, read)(path))
+
+    return add
+
+
+def add_with_dataset(dataset, path):
+    count = dataset.dataset(path).count_rows() if Path(path).exists() else 0
+    rows = pytest.importorskip("pyarrow").table({"v": [1], "part": [count]})
+    dataset.write_dataset(rows, path, format="parquet", partitioning=["part"], existing_data_behavior="delete_matching")
+    return dataset.dataset(path).count_rows()
+
+
+ADD = {
+    "duckdb": add_with_duckdb,
+    "lmdb": add_with_lmdb,
+    "h5py": add_with_h5py,
+    "pandas": add_with_pandas,
+    "pyarrow.parquet": arrow_with("write_table", "read_table"),
+    "pyarrow.csv": arrow_with("write_csv", "read_csv"),
+    "pyarrow.orc": arrow_with("write_table", "read_table"),
+    "pyarrow.dataset": add_with_dataset,
+}
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    yield
+    left_open.clear()
+
+
+@pytest.mark.parametrize("name", ADD)
+def test_each_machine_changes_its_own_copy(tmp_path, name):
+    library = pytest.importorskip(name)
+    assert ADD[name](library, "data") == 1
+    left_open.clear()
+    before = fingerprint(tmp_path)
+    with World(seed=0) as world:
+        a = world.host("a")
+        assert on(world, a, ADD[name], library, "data") == 2
+        a.crash()
+        a.restart()
+        assert on(world, a, ADD[name], library, str(tmp_path / "data")) == 3
+        assert on(world, world.spawn(1)[0], ADD[name], library, "data") == 2
+    assert fingerprint(tmp_path) == before
+    with World(seed=0, share=[tmp_path]) as world:
+        assert on(world, world.host("a"), ADD[name], library, "data") == 2
+    assert ADD[name](library, "data") == 3
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        lambda duckdb, path: duckdb.sql(f"SELECT 1; /* then */ copy (SELECT 1) to '{path}'"),
+        lambda duckdb, path: duckdb.connect().execute(f"ATTACH IF NOT EXISTS '{path}' AS other"),
+        lambda duckdb, path: duckdb.connect().cursor().execute(query=f"EXPORT DATABASE '{path}'"),
+        lambda duckdb, path: duckdb.sql("SELECT 1").write_parquet(path),
+    ],
+)
+def test_duckdb_writes_other_files_only_where_it_needs_no_translation(tmp_path, write):
+    duckdb = pytest.importorskip("duckdb")
+
+    def program():
+        own = Path(tempfile.gettempdir(), "out")
+        write(duckdb, str(own))
+        return own.exists()
+
+    with World(seed=0) as world:
+        assert on(world, world.host("a"), program)
+    with pytest.raises(NotSimulated, match="DuckDB would write the real file out"), World(seed=0) as world:
+        on(world, world.host("a"), write, duckdb, "out")
+    assert not [*tmp_path.iterdir()]
