@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from functools import lru_cache, partial
+from itertools import count
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 from urllib.parse import parse_qsl, unquote, urlsplit
@@ -26,6 +27,7 @@ from gossamer.sim.machine.machine import Process
 from gossamer.sim.machine.sqlite_functions import simulate_functions
 from gossamer.sim.process.file_calls import allow_new_constructor, file_stand_in, scheduler_for_files
 from gossamer.sim.process.files import wait_for_disk
+from gossamer.sim.process.files_of_test import refuse_database_of_test, run_on_database_of_test
 from gossamer.sim.process.open_files import OpenFiles, close_later
 from gossamer.sim.process.paths import locate, note_use
 from gossamer.sim.process.scheduler import Scheduler
@@ -38,6 +40,7 @@ OFF, NORMAL, FULL = range(3)  # the values of ``PRAGMA synchronous``
 _PARAMETERS = (
     "database", "timeout", "detect_types", "isolation_level", "check_same_thread", "factory", "cached_statements", "uri"
 )  # fmt: skip
+_NUMBERS = count()  # one for each process of any world that shares a database in memory
 _WRITES = re.compile(r"\s*(INSERT|UPDATE|DELETE|REPLACE|CREATE|DROP|ALTER)\b", re.IGNORECASE)
 
 
@@ -248,9 +251,27 @@ def _connect(scheduler: Scheduler, original: Function, *args: Any, **options: An
 def _execute(scheduler: Scheduler, original: Function, cursor: sqlite3.Cursor, sql: Any, /, *args: Any) -> Any:
     """ATTACH and VACUUM INTO open files in C. The SQL function ``host_path`` translates their paths."""
     __tracebackhide__ = True
-    if isinstance(cursor.connection, _Connection) and isinstance(sql, str):
+    if not isinstance(cursor.connection, _Connection):
+        return run_on_database_of_test(scheduler, original, cursor, sql, *args)
+    if isinstance(sql, str):
         sql = wrap_paths(sql, "host_path")
     return original(cursor, sql, *args)
+
+
+@file_stand_in(sqlite3.Connection, "backup")
+def _back_up(scheduler: Scheduler, original: Function, source: Any, /, target: Any, **options: Any) -> None:
+    __tracebackhide__ = True
+    if isinstance(target, sqlite3.Connection) and not isinstance(target, _Connection):
+        refuse_database_of_test(scheduler, target)
+    original(source, target, **options)
+
+
+@file_stand_in(sqlite3.Connection, "blobopen")
+def _open_blob(scheduler: Scheduler, original: Function, connection: Any, /, *args: Any, **options: Any) -> Any:
+    __tracebackhide__ = True
+    if not isinstance(connection, _Connection) and not options.get("readonly"):
+        refuse_database_of_test(scheduler, connection)
+    return original(connection, *args, **options)
 
 
 def _check_database_of_test(_: object, database: object = None, *args: object, **options: object) -> None:
@@ -315,7 +336,7 @@ class _Database(NamedTuple):
 def _locate(scheduler: Scheduler, name: str) -> _Database:
     """Find the file of a database's name or URI."""
     if (file := _parse(name)) is None:
-        return _Database(name, is_in_memory=True)
+        return _Database(_name_in_process(scheduler, name), is_in_memory=True)
     target = locate(scheduler, file.path, use="write")
     real = target.real
     if (disk := target.disk) is not None:
@@ -327,6 +348,18 @@ def _locate(scheduler: Scheduler, name: str) -> _Database:
                 disk.note_write(real)
     real_name = real if file.query is None else f"{Path(real).as_uri()}?{file.query}"
     return _Database(real_name, file=None if disk is None else real)
+
+
+def _name_in_process(scheduler: Scheduler, name: str) -> str:
+    """Rename a database in memory. SQLite shares it by its name in the real process, which runs all simulated ones."""
+    uri = urlsplit(name)
+    parameters = dict(parse_qsl(uri.query))
+    is_memdb = parameters.get("vfs") == "memdb"
+    is_shared = parameters.get("cache") == "shared" or (is_memdb and uri.path.startswith("/"))
+    if scheduler.process is None or not uri.path or not is_shared:
+        return name
+    number = scheduler.locals.setdefault(_name_in_process, next(_NUMBERS))
+    return f"file:/{number}/{uri.path}?{uri.query}" + ("" if is_memdb else "&mode=memory")
 
 
 def _set_up(connection: _Connection, database: _Database) -> None:
