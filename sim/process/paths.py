@@ -104,7 +104,7 @@ def locate(
 
 def is_real_for_machine(scheduler: Scheduler, path: str) -> bool:
     """Whether code that is not simulated may write to this path: it is shared, or leads into the machine's own disk."""
-    real = locate(scheduler, path, use="write").real
+    real: str = locate(scheduler, path, use="write").real
     with scheduler.loop.outside():
         return os.path.realpath(real) == os.path.realpath(path)
 
