@@ -21,12 +21,12 @@ from typing import Any, NamedTuple, TypeVar, cast
 
 from gossamer.mesh.base.own_code import is_own_code
 from gossamer.mesh.core.blocking import Blocking, is_loop_bound
+from gossamer.mesh.core.executor_jobs import KilledOnCancel
 from gossamer.mesh.core.node import CoreNode
 from gossamer.transport.system import at_fork
 from gossamer.transport.system_env import BorrowedLoop
 
 IDLE_S = 30.0  # a thread without work ends after this time; a guess
-_REPORTS_JOBS = "_gossamer_reports_jobs"  # an attribute of the loop
 
 HERE: contextvars.ContextVar[CoreNode] = contextvars.ContextVar("gossamer.node")
 """The node on which the running function's agent lives."""
@@ -97,47 +97,6 @@ def for_this_thread(node: CoreNode) -> Any:
     """Return ``node`` itself on its event loop, and its blocking form in every other thread."""
     loop = _LOOP.get(None)
     return node if loop is None or loop.is_here() else Blocking(node, loop)
-
-
-class KilledOnCancel(Executor):
-    """A stand-in for a process in the simulator, which halts the thread of a job when the wait for it is cancelled."""
-
-
-class ExecutorJobs:
-    """The running jobs that one call of a function has given to executors, as with ``asyncio.to_thread``.
-
-    A cancel ends the wait for such a job, but not its effect. Jobs are followed only while ``is_wanted()``.
-    """
-
-    def __init__(self, is_wanted: Callable[[], bool]) -> None:
-        self.is_wanted: Callable[[], bool] | None = is_wanted  # None once the call has ended
-        self.running: dict[asyncio.Future[Any], None] = {}
-
-    def follow(self, job: asyncio.Future[Any]) -> asyncio.Future[Any]:
-        """Return the future for the function. ``job`` itself must not be cancelled, or its end would stay unknown."""
-        self.running[job] = None
-        job.add_done_callback(self.running.pop)
-        return asyncio.shield(job)
-
-
-JOBS: contextvars.ContextVar[ExecutorJobs | None] = contextvars.ContextVar("gossamer.jobs", default=None)
-"""The handlers of the function's calls to its own node inherit it."""
-
-
-def report_jobs(loop: asyncio.AbstractEventLoop) -> None:
-    """Wrap ``loop.run_in_executor`` so that it reports to ``JOBS``, unless that is done already."""
-    if _REPORTS_JOBS in vars(loop):
-        return
-    run_in_executor = loop.run_in_executor
-
-    def wrapper(executor: Executor | None, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
-        job = run_in_executor(executor, func, *args)
-        jobs = JOBS.get()
-        if jobs is None or jobs.is_wanted is None or not jobs.is_wanted() or isinstance(executor, KilledOnCancel):
-            return job
-        return jobs.follow(job)
-
-    vars(loop).update({"run_in_executor": wrapper, _REPORTS_JOBS: True})
 
 
 async def call_as_simulated_process(work: Callable[[], Any]) -> Any:

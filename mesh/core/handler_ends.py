@@ -17,8 +17,8 @@ from typing import Any
 from gossamer.mesh.base.durations import ONCE_CALL_S
 from gossamer.mesh.base.errors import AnswerLost, Closed, MeshError, NoHandler, RequestTimeout
 from gossamer.mesh.base.retry_hints import LATE, hint_of
+from gossamer.mesh.core.executor_jobs import JOBS, ExecutorJobs, report_jobs
 from gossamer.mesh.core.extension import Context
-from gossamer.mesh.core.function_threads import JOBS, ExecutorJobs, report_jobs
 from gossamer.mesh.messaging.content.received import Request, follower
 from gossamer.transport.backoff import Backoff
 from gossamer.transport.identity import NodeId

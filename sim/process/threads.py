@@ -15,7 +15,8 @@ from functools import partial
 from typing import Any, TypeVar
 from weakref import WeakSet, ref
 
-from gossamer.mesh.core.function_threads import KilledOnCancel, _Threads
+from gossamer.mesh.core.executor_jobs import KilledOnCancel
+from gossamer.mesh.core.function_threads import _Threads
 from gossamer.sim.process.scheduler import MainThread, OsThread, Scheduler
 from gossamer.sim.process.stand_ins import STAND_INS, Function, host_stand_in, is_on_host, stand_in
 from gossamer.sim.process.unwinding import WorldEnded

@@ -27,6 +27,7 @@ from msgspec import Raw
 
 from gossamer.mesh.base.durations import ONCE_CALL_S
 from gossamer.mesh.core import function_threads as threads
+from gossamer.mesh.core.executor_jobs import JOBS, ExecutorJobs
 from gossamer.mesh.extensions.agents.fingerprints import Fingerprint
 from gossamer.mesh.extensions.agents.waiting import CURRENT_TRY, HOLDER, QuotaHold
 from gossamer.mesh.extensions.tasks.execution import outcomes
@@ -268,8 +269,8 @@ class RunningAttempt:
         if (step := STEP.get()) is not None and step.is_once and (this_try := CURRENT_TRY.get()) is not None:
             # This needs no reset, since the function of a ``once`` has its own asyncio task.
             ONCE_CALL_S.set(ONCE_S if this_try.timeout_s == inf else max(ONCE_S, this_try.timeout_s))
-        jobs = threads.ExecutorJobs(lambda: self.status.is_in_saga or bool(self.leases or self.quotas))
-        token = threads.JOBS.set(jobs)
+        jobs = ExecutorJobs(lambda: self.status.is_in_saga or bool(self.leases or self.quotas))
+        token = JOBS.set(jobs)
         try:
             work = threads.call(function, arguments, named, on_thread, None if name else on_awaitable)
             return await stopwatch.timed(name, work)
@@ -282,7 +283,7 @@ class RunningAttempt:
             jobs.is_wanted = None
             # The garbage collector may close the coroutine, in a context to which the token does not belong.
             with suppress(ValueError):
-                threads.JOBS.reset(token)
+                JOBS.reset(token)
             if thread_ends and not thread_ends[0].done():
                 # A cancel does not stop a thread, so it counts towards ``max_concurrency`` until it returns.
                 self.own.hold_slot(name, thread_ends[0])

@@ -12,8 +12,9 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from gossamer.mesh.base.durations import ONCE_CALL_S
+from gossamer.mesh.core.executor_jobs import JOBS
 from gossamer.mesh.core.extension import Context
-from gossamer.mesh.core.function_threads import HERE, JOBS
+from gossamer.mesh.core.function_threads import HERE
 from gossamer.mesh.core.handler_ends import may_outlive, watch_handlers
 from gossamer.mesh.extensions.agents.extension import AgentsExtension
 from gossamer.mesh.extensions.tasks.execution.ownership import Ownership

@@ -21,7 +21,7 @@ from math import inf, isfinite
 from typing import Any, Protocol
 
 from gossamer.mesh.base.own_code import is_own_code
-from gossamer.mesh.core.function_threads import report_jobs
+from gossamer.mesh.core.executor_jobs import report_jobs
 from gossamer.mesh.extensions.tasks.execution.blocked_loop import Stopwatch
 from gossamer.mesh.extensions.tasks.execution.pace import FunctionClock, TimerStart
 from gossamer.transport.tasks import OBSERVER, unobserved_context
