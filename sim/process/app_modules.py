@@ -33,7 +33,7 @@ _SAFE_TO_SHARE = frozenset(
         # So does gossamer.
         "a2a mcp mcp_types opentelemetry",
         # The simulator adapts only the shared copies.
-        "asyncpg psycopg psycopg_pool trio uvloop",
+        "asyncpg duckdb psycopg psycopg_pool trio uvloop",
         # These belong to the real process.
         "_distutils_hack _pytest coverage hypothesis mock pkg_resources pluggy pytest setuptools",
     )

@@ -88,6 +88,8 @@ def adapt_reloaded(name: str, module: Any, of_test: Any) -> None:
     elif name == "django.utils.module_loading":
         # This looks into ``sys.modules`` without an import, and would find the test's copy of an add-on.
         module.cached_import = lambda path, attribute: getattr(importlib.import_module(path), attribute)
+    elif name in ("duckdb", "lmdb", "h5py", "pyarrow"):  # named in ``reload``, or found outside of site-packages
+        adapt_native_files()
 
 
 @cache

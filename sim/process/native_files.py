@@ -16,6 +16,7 @@ from weakref import ref
 
 from gossamer.sim.base.errors import NotSimulated
 from gossamer.sim.machine.machine import Process
+from gossamer.sim.process.app_modules import spec_of
 from gossamer.sim.process.file_calls import allow_new_constructor, dispatching_files
 from gossamer.sim.process.paths import is_real_for_machine, locate
 from gossamer.sim.process.scheduler import Scheduler
@@ -25,20 +26,19 @@ from gossamer.sim.process.stand_ins import Function, change_in_place
 
 def adapt_native_files() -> None:
     """Adapt those that have been imported completely."""
-    for name, last_name, adapt in (
-        ("duckdb", "connect", _adapt_duckdb),
-        ("lmdb", "open", _adapt_lmdb),
-        ("h5py", "File", _adapt_h5py),
-        ("pyarrow", "OSFile", _adapt_pyarrow),
-    ):
-        if hasattr(module := sys.modules.get(name), last_name):
+    adapters = {"duckdb": _adapt_duckdb, "lmdb": _adapt_lmdb, "h5py": _adapt_h5py, "pyarrow": _adapt_pyarrow}
+    for name, adapt in adapters.items():
+        module = sys.modules.get(name)
+        if module is not None and (spec := spec_of(module)) and not getattr(spec, "_initializing", False):
             adapt(module)
 
 
 def _replace(owner: Any, function: Function, *names: str) -> None:
     for name in names:
-        if hasattr(owner, name):
-            setattr(owner, name, dispatching_files(function, None, getattr(owner, name)))
+        original = getattr(owner, name, None)
+        # The classes of an extension stay when its package is loaded anew, and have their stand-ins already.
+        if original is not None and getattr(original, "__module__", None) != dispatching_files.__module__:
+            setattr(owner, name, dispatching_files(function, None, original))
 
 
 def _own_path(scheduler: Scheduler, path: Any) -> Any:

@@ -1,5 +1,7 @@
 """The usual compiled libraries that open a path themselves change no real file."""
 
+import subprocess
+import sys
 import tempfile
 from pathlib import Path
 
@@ -120,3 +122,41 @@ def test_duckdb_writes_other_files_only_where_it_needs_no_translation(tmp_path, 
     with pytest.raises(NotSimulated, match="DuckDB would write the real file out"), World(seed=0) as world:
         on(world, world.host("a"), write, duckdb, "out")
     assert not [*tmp_path.iterdir()]
+
+
+APP = """
+import time
+from duckdb import connect
+from h5py import File
+from lmdb import open as open_lmdb
+from pandas import DataFrame
+
+DataFrame({"a": [1], "b": [2]}).to_parquet("parts", partition_cols=["a"])
+file = File("h5", "w")
+transaction = open_lmdb("lmdb").begin(write=True)
+db = connect("~/duckdb")
+db.execute("CREATE TABLE IF NOT EXISTS t(v INT); INSERT INTO t VALUES (1)")
+print(db.sql("SELECT count(*) FROM t").fetchall())
+db.execute("BEGIN; INSERT INTO t VALUES (2)")
+time.sleep(99)
+"""
+RUN = """
+from gossamer.sim import World
+with World(seed=0) as world:
+    host = world.host("a", "app.py")
+    world.run_for(1)
+    host.crash()
+    host.restart()
+    world.run_for(1)
+"""
+
+
+@pytest.mark.slow
+def test_a_host_is_the_first_to_import_them_and_loses_its_locks_in_a_crash(tmp_path):
+    for name in ("duckdb", "h5py", "lmdb", "pandas", "pyarrow"):
+        pytest.importorskip(name)
+    (tmp_path / "app.py").write_text(APP)
+    run = subprocess.run([sys.executable, "-c", RUN], capture_output=True, text=True, timeout=100, check=False)
+    assert run.returncode == 0, run.stderr
+    assert [line.split()[-1] for line in run.stdout.splitlines()] == ["[(1,)]", "[(2,)]"]
+    assert [path.name for path in tmp_path.iterdir()] == ["app.py"]
