@@ -13,10 +13,10 @@ class Stack(NamedTuple):
     program: str = ""  # if it is not named after the stack
 
 
-def scripts(*roles):
+def scripts(*roles, share=()):
     def add_hosts(world):
         for role in roles:
-            world.host(role, "app.py", args=[role])
+            world.host(role, "app.py", args=[role], share=share)
 
     return add_hosts
 
@@ -71,7 +71,8 @@ STACKS = {
     "waitress": Stack("waitress", served("waitress --port=8000 app:app")),
     **{name: Stack(name, partial(on_redis, command)) for name, command in WORKERS.items()},
     "flask": Stack("flask", scripts("server", "client")),
-    "openai": Stack("openai", scripts("server", "client")),
+    # Its import takes half a second at each start, and the program does not use the client in its globals.
+    "openai": Stack("openai", scripts("server", "client", share=["openai"])),
     "pysyncobj": Stack("pysyncobj", scripts("server", "client", "spare")),
     "redis": Stack("fakeredis", scripts("server", "client")),
     "socketio": Stack("socketio", scripts("server", "client")),
