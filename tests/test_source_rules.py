@@ -104,7 +104,7 @@ DOORS = (
     "mesh/extensions/dask/joblib_backend.py",  # names the type of joblib's futures, and makes keys for a real Dask
     "transport/system/*", "transport/system_env/*",
     "transport/runtime/threads.py", "transport/network/host_names.py", "sim/*",
-    "transport/runtime/switch_interval.py", "mesh/core/function_threads.py",
+    "transport/runtime/switch_interval.py", "mesh/core/function_threads.py", "mesh/core/executor_jobs.py",
     "mesh/core/atomic_blocks.py",  # for threads of the program
     "mesh/client.py", "mesh/control/client/background.py", "mesh/control/client/folder_locks.py",  # the same
     "mesh/state/replica/indexes.py", "mesh/state/disk/sqlite.py",  # lock a connection, and start no thread
