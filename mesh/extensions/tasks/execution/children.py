@@ -71,6 +71,7 @@ from gossamer.mesh.extensions.tasks.journal.operation_names import TIMER
 from gossamer.mesh.extensions.tasks.journal.status import Outcome, Status
 from gossamer.mesh.extensions.tasks.journal.submission import Submission
 from gossamer.transport.backoff import Backoff
+from gossamer.transport.identity import NodeId
 from gossamer.transport.tasks import start_later
 
 if TYPE_CHECKING:
@@ -96,6 +97,7 @@ class EngineAccess(TaskAccess, Protocol):
     @property
     def metrics(self) -> TaskMetrics: ...
     def serves(self, namespace: str) -> bool: ...
+    def runs_tasks(self, member: NodeId) -> bool: ...
     def admit(self, submission: Submission, id: str) -> None: ...
     async def create(
         self, submission: Submission, *, is_first: bool, is_admitted: bool, keepers: tuple[bytes, ...]

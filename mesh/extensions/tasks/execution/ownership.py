@@ -53,6 +53,7 @@ class Ownership:
         self.epoch = 0
         self.has_slot = True
         self.is_leaving = False  # the task moves at its next safe point
+        self.has_successor = False  # another worker was present when this one began to leave
         self.must_stop = False  # the task moves at once
         self.threads: dict[object, asyncio.Future[Any]] = {}  # that still run, by the ``name`` of ``hold_slot``
         self.onces: dict[str, asyncio.Task[None]] = {}  # the functions of those that run, whether awaited or not

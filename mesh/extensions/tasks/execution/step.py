@@ -440,8 +440,8 @@ class Step:
             return False
         if self._is_canceled or not operation.is_open:
             return self._has_undo
-        # A call that is accepted during the grace period of a stop may not end in it.
-        return self._attempt.own.is_leaving and self._attempt.why is None
+        # A call that is accepted during the grace period of a stop may not end in it. The last worker has to try.
+        return self._attempt.own.has_successor and self._attempt.why is None
 
     async def _clear_start(self) -> None:
         """Record that the ``once`` has not run."""

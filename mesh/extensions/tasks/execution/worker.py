@@ -362,12 +362,20 @@ class Worker:
 
     def drain(self) -> None:
         """Let other nodes continue the tasks that run here, from their next safe point."""
+        self._note_successor()
         for run in [*self.runs.values()]:
             run.leave()
+
+    def _note_successor(self) -> None:
+        others = (peer.id for peer in self._context.peers.values() if peer.is_present and peer.id != self._node.id)
+        has_successor = any(map(self._engine.runs_tasks, others))
+        for run in self.runs.values():
+            run.own.has_successor = has_successor
 
     async def stop(self, grace_s: float) -> None:
         """Take no more tasks. Give running steps ``grace_s`` to finish, and release or park all tasks."""
         self._is_stopping = True
+        self._note_successor()
         for run in [*self.runs.values()]:
             run.stop()
         with suppress(TimeoutError):
