@@ -244,7 +244,7 @@ class Storage(Records, Protocol):
     """
 
     def commit(self, puts: Sequence[Put], deletes: Sequence[KeyRange] = ()) -> None:
-        """Apply the deletes, then the puts. This blocks and must not overlap, so offload it to ``Thread.DISK``."""
+        """Apply the deletes, then the puts. This blocks, so offload it to ``Thread.DISK``, which keeps the order."""
 
     def reader(self) -> AbstractContextManager[Records]:
         """Open a view of the same records, for offloaded work that reads many of them."""

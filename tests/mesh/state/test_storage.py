@@ -8,6 +8,7 @@ import shutil
 import sqlite3
 import tempfile
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -67,6 +68,18 @@ def test_a_commit_of_many_has_all_and_of_each_key_the_last(directory: str, count
     storage.commit(puts)
     assert rows(storage, "frames") == sorted({key: value for _, key, value in puts}.items())
     storage.close()
+
+
+def test_commits_of_two_threads_take_turns(directory: str) -> None:
+    """A start commits from the thread that loads the spaces, while the disk's thread is already at work."""
+    keys = [b"%03d" % number for number in range(100)]
+    storage = SqliteStorage(directory)
+    try:
+        with ThreadPoolExecutor(2) as pool:
+            list(pool.map(lambda key: storage.commit([("meta", key, key)]), keys))
+        assert list(storage.scan("meta", b"")) == [(key, key) for key in keys]
+    finally:
+        storage.close()
 
 
 def test_what_was_committed_is_there_after_a_restart(directory: str) -> None:
