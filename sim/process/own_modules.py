@@ -7,7 +7,7 @@ the test runs on the host may need it, and the turns pay nothing for it.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from importlib.machinery import ModuleSpec
 from types import ModuleType
@@ -44,7 +44,7 @@ class OwnModules:
         modules = sys.modules
         if len(modules) != len(self._of_test):
             self._review()
-        self._hidden = {name: modules.pop(name) for name in self._to_hide if name in modules}
+        self._hidden = _popped(modules, self._to_hide) if self._to_hide else {}
         modules.update(self._own)
         self._size = len(modules)
         self.is_entered = True
@@ -52,7 +52,7 @@ class OwnModules:
     def leave(self) -> None:
         modules = sys.modules
         names = self._own if len(modules) == self._size else self._own_names()
-        self._own = {name: modules.pop(name) for name in names if name in modules}
+        self._own = _popped(modules, names) if names else {}
         modules.update(self._hidden)
         self.is_entered = False
 
@@ -156,3 +156,7 @@ class OwnModules:
                         evaluate_annotations(sys.modules[name])
             elif self._verdicts.get(package_of(name), True):
                 self._shared_parts.append(name)
+
+
+def _popped(modules: dict[str, ModuleType], names: Iterable[str]) -> dict[str, ModuleType]:
+    return {name: modules.pop(name) for name in names if name in modules}
