@@ -97,7 +97,9 @@ class UnknownFields:
         for mark, at in _unique_marks(old.known).items():
             if at in gone and mark in places:
                 votes[at][places[mark]] += 1
-        if list(gone) == added and all(votes[at][at] == max(votes[at].values(), default=0) for at in gone):
+        is_set = isinstance(_unwrapped(old.original), set | frozenset)  # its places follow hashes, and mean nothing
+        are_in_place = not is_set and list(gone) == added
+        if are_in_place and all(votes[at][at] == max(votes[at].values(), default=0) for at in gone):
             return gone
 
         formers: dict[int, _Part] = {}
@@ -108,7 +110,7 @@ class UnknownFields:
             place, count = ranked[0]
             is_clear = place not in formers and (len(ranked) == 1 or ranked[1][1] < count)
             # Beyond an item that has stayed, a new one may share a value by chance, as at the other end of a queue.
-            has_stayed = at - rank == place - added.index(place)
+            has_stayed = is_set or at - rank == place - added.index(place)
             if is_clear and (has_stayed or new[place] == item.known):
                 formers[place] = item
             elif item.has_unknown or (place in formers and formers[place].has_unknown):

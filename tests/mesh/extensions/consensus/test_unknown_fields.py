@@ -113,6 +113,15 @@ def test_the_items_of_a_set_keep_their_fields() -> None:
     assert owners(raw) == {name: name for name in "bcdef"} | {"z": None}
 
 
+def test_the_order_of_a_set_decides_nothing() -> None:
+    for number in range(50):  # each has another order
+        first, second, third = (f"{letter}{number}" for letter in "abc")
+        raw = stored(first, second)
+        for added, owner in ((Step(third, 9), None), (Step(first, 9), first)):
+            changed = updated(raw, frozenset[Step], partial(frozenset.__xor__, frozenset({Step(first), added})))
+            assert owners(changed) == {second: second, added.name: owner}
+
+
 def test_an_item_that_may_be_new_or_moved_is_refused() -> None:
     with pytest.raises(ValueRefused, match="in place"):
         updated(stored("a", "b"), list[Step], lambda steps: [steps[1], replace(steps[0], runs=5)])
