@@ -1,7 +1,7 @@
 """Finds and removes the end of SQLite's write-ahead log that no sync has stored.
 
 With ``synchronous`` below FULL, SQLite syncs the log only before a checkpoint. It ignores an incomplete transaction at
-the end of the log, so a cut at any frame loses the newest commits and nothing else.
+the end of the log, so truncating it at any frame loses only the newest commits.
 Formats: https://sqlite.org/walformat.html and https://sqlite.org/fileformat2.html#the_write_ahead_log
 """
 

@@ -28,7 +28,7 @@ from gossamer.sim.process.patches import origin_of
 T = TypeVar("T")
 Main: TypeAlias = Callable[[], object] | str | os.PathLike[str]
 
-# How servers are told their app: ``api:app``, ``--app=shop.api:create()``.
+# An argument that names the app of a server: ``api:app``, ``--app=shop.api:create()``.
 _APP_ARGUMENT = re.compile(r"(?:--[\w-]+=)?(?P<package>\w+)[\w.]*:[^\W\d][\w.]*(?:\(.*\))?")
 
 

@@ -35,7 +35,7 @@ def is_loopback(host: str) -> bool:
 def in_family(family: int, address: tuple[str, int], versions: frozenset[int] = IPV6) -> tuple[Any, ...]:
     """``address`` as a socket of ``family`` shows it, if that uses these ``versions`` of IP.
 
-    Only loopback has IPv6. It is kept under the addresses of IPv4, and told from them by the version.
+    Only loopback has IPv6. It is kept under the addresses of IPv4, and the version distinguishes the two.
     """
     host, port = address
     if family != socket.AF_INET6:
