@@ -11,6 +11,7 @@ from gossamer.mesh.core.extension import Context, Extension
 from gossamer.mesh.extensions.agents.extension import AgentsExtension
 from gossamer.mesh.extensions.records.extension import RecordsExtension
 from gossamer.mesh.extensions.records.task_names import FORWARD
+from gossamer.mesh.extensions.tasks.gauges import declare_gauges
 from gossamer.mesh.extensions.tasks.scheduling.metrics import TaskMetrics
 from gossamer.mesh.messaging.content.received import Request
 
@@ -33,7 +34,8 @@ class TasksExtension(Extension):
     def open(self, context: Context) -> None:
         super().open(context)
         if context.namespace is None:
-            self._metrics = TaskMetrics(context.metrics, self._engines)
+            self._metrics = TaskMetrics(context.metrics)
+            declare_gauges(context.metrics, self._engines)
             self._runners: dict[Runner, None] = {}
             context.rights.on_change.add(self._on_rights)
             if context.rights.guard is not None:
@@ -56,7 +58,7 @@ class TasksExtension(Extension):
     async def on_forward(self, request: Request[AsyncIterator[bytes]]) -> list[Any]:
         from gossamer.mesh.extensions.tasks.store.forwarding import answer
 
-        return await answer(self.context, self.engine, request.sender, request.body)
+        return await answer(self.context, self.engine.store, self.engine.create, request)
 
     def _engines(self) -> list[Engine]:
         """Return the engines that exist: the public one, and those of private namespaces."""

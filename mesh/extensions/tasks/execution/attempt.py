@@ -21,7 +21,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, cont
 from contextvars import ContextVar, Token, copy_context
 from functools import cached_property
 from math import inf
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec import Raw
 
@@ -60,6 +60,7 @@ if TYPE_CHECKING:
     from gossamer.mesh.extensions.consensus.recipes.lease import Claim
     from gossamer.mesh.extensions.consensus.recipes.lock import Lock
     from gossamer.mesh.extensions.tasks.execution.leases import Leases
+    from gossamer.mesh.extensions.tasks.execution.run import TaskRun
 
 UNWIND_S = 1.0  # for a function that may run no further step
 SUSPEND_S = 0.002  # a slot is given back when nothing has computed for this long
@@ -71,20 +72,11 @@ STEP: ContextVar[Operation | None] = ContextVar("gossamer.step", default=None)
 """The step whose function is running."""
 
 
-class AttemptListener(Protocol):
-    """The callbacks by which an attempt reports to its ``TaskRun``."""
-
-    def on_suspended(self, attempt: RunningAttempt) -> None:
-        """React to an attempt in which some operations wait, and none computes."""
-
-    def on_canceled(self) -> None:
-        """React to the cancel of the task, which has reached the attempt."""
-
-
 class RunningAttempt:
     """Runs a task's function once. ``retries`` are those of the task, and the default for its steps.
 
     ``code`` is the fingerprint of the function. ``first`` is the attempt after which the clean-up needs a second one.
+    A dry run has no ``run``.
     """
 
     def __init__(
@@ -95,7 +87,7 @@ class RunningAttempt:
         *,
         retries: int,
         code: Fingerprint,
-        listener: AttemptListener | None = None,
+        run: TaskRun | None = None,
         first: RunningAttempt | None = None,
     ) -> None:
         status = own.journal.status
@@ -103,7 +95,7 @@ class RunningAttempt:
         self.journal = own.journal
         self.retries = retries
         self._code = code
-        self._listener = listener
+        self._run = run
         self._loop = asyncio.get_running_loop()
 
         # The function.
@@ -235,7 +227,7 @@ class RunningAttempt:
         if self._is_held(None):
             with self.operation("", is_cleanup=False) as operation:
                 await self.safe_point(operation)
-        if self._listener is not None and self.own.key.precedes_run():  # a dry run has neither
+        if self._run is not None and self.own.key.precedes_run():  # a dry run has neither
             with self.operation("", is_cleanup=False) as operation:
                 await self.wait_for_key(operation)
         OBSERVER.set(self._scope)
@@ -364,8 +356,8 @@ class RunningAttempt:
         self.own.notify()
 
     def report_cancel(self) -> None:
-        if self._listener is not None:
-            self._listener.on_canceled()
+        if self._run is not None:
+            self._run.on_canceled()
 
     def _cancel_main(self) -> None:
         assert self.main is not None
@@ -477,8 +469,8 @@ class RunningAttempt:
             if self.why is None:
                 self.limits.pause()
         self.state.record(is_suspended=is_suspended, is_interrupted=self.why is not None)
-        if is_suspended and self._listener is not None:
-            self._listener.on_suspended(self)
+        if is_suspended and self._run is not None:
+            self._run.on_suspended(self)
 
     # -- beginning and ending operations -----------------------------------------------------------------------------
 

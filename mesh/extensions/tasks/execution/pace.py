@@ -11,11 +11,14 @@ from bisect import bisect_left
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from math import inf
-from typing import NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, NamedTuple
 
 from gossamer.mesh.extensions.tasks.journal.entries import FIRED_TIMERS_MAX, FiredTimer, Paced
 from gossamer.mesh.extensions.tasks.journal.operation_names import is_unnamed
 from gossamer.transport.bounded_dict import BoundedDict
+
+if TYPE_CHECKING:
+    from gossamer.mesh.extensions.tasks.execution.scheduler import Timer
 
 SAME_MS = 20  # timers that are due within this time fire together
 NEAR_MS = 1000  # entries of format 3 have no delay: each timer that is due so near their time counts as fired
@@ -41,13 +44,6 @@ class TimerStart(NamedTuple):
     delay_ms: int
     first_delay_ms: int
     outcome_ms: int
-
-
-class PendingTimer(Protocol):
-    start: TimerStart
-
-
-T = TypeVar("T", bound=PendingTimer)
 
 
 class FunctionClock:
@@ -195,7 +191,7 @@ class Pace:
 
     # -- timers ------------------------------------------------------------------------------------------------------
 
-    def next_timer(self, pending: Callable[[], Iterable[T]]) -> T | None:
+    def next_timer(self, pending: Callable[[], Iterable[Timer]]) -> Timer | None:
         """Return the timer that the earlier run saw next, or None if a call or an outcome has to come first."""
         next_end_ms = min(self._coming.values(), default=inf)
         for fired in self._timers_reached():

@@ -466,7 +466,7 @@ class TaskRun:
             function.stalled,
             retries=function.retries,
             code=function.code,
-            listener=self,
+            run=self,
             first=first,
         )
         if may_pass:
@@ -679,9 +679,11 @@ class TaskRun:
     # -- events from the attempt, the worker and the journal ---------------------------------------------------------
 
     def on_suspended(self, attempt: RunningAttempt) -> None:
+        """React to an attempt in which some operations wait, and none computes."""
         self._parking.consider(attempt)
 
     def on_canceled(self) -> None:
+        """React to the cancel of the task, which has reached the attempt."""
         self._journal.run_beside(self._show_end, "end of a canceled task")
 
     def update(self) -> None:

@@ -1,4 +1,4 @@
-"""Records an undo for ``ctx.undo``. ``scheduling/compensation`` runs it, if the task then fails or is canceled."""
+"""Records an undo for ``ctx.undo``. ``compensation`` runs it, if the task then fails or is canceled."""
 
 from __future__ import annotations
 

@@ -6,8 +6,8 @@ The reader needs a grant for the task. Submissions and commands have ids, so the
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from typing import Any, Protocol
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Any
 
 from msgspec import Raw, Struct, msgpack
 from msgspec.structs import replace
@@ -18,14 +18,15 @@ from gossamer.mesh.core.extension import Context
 from gossamer.mesh.extensions.agents.large_values import CHUNK_BYTES, VALUE_BYTES_MAX
 from gossamer.mesh.extensions.records.rights import WRITE_RECORDS
 from gossamer.mesh.extensions.records.task_names import FORWARD
+from gossamer.mesh.extensions.tasks.api.handle import TaskHandle
 from gossamer.mesh.extensions.tasks.journal import values
 from gossamer.mesh.extensions.tasks.journal.entries import Command
 from gossamer.mesh.extensions.tasks.journal.history import History, Journals
 from gossamer.mesh.extensions.tasks.journal.large_values import large_of
 from gossamer.mesh.extensions.tasks.journal.submission import Submission
 from gossamer.mesh.extensions.tasks.journal.wire import id_of
+from gossamer.mesh.messaging.content.received import Request
 from gossamer.mesh.trust.policy import Need
-from gossamer.transport.identity import NodeId
 
 WRITERS_MAX = 3  # how many writers a reader tries
 ANSWER_S = 30.0  # above the time for which a writer waits for a majority
@@ -45,23 +46,6 @@ class Steer(Struct, frozen=True, array_like=True, tag=2):
     id: str
     command: Command
     what: str
-
-
-class CreatedTask(Protocol):
-    """What a reader learns of a ``TaskHandle``."""
-
-    @property
-    def id(self) -> str: ...
-    @property
-    def copies(self) -> int: ...
-
-
-class Tasks(Protocol):
-    """What a writer uses of its ``Engine``."""
-
-    @property
-    def store(self) -> Journals: ...
-    async def create(self, submission: Submission, *, is_first: bool) -> CreatedTask: ...
 
 
 def confined(submission: Submission, caller: str) -> Submission:
@@ -112,14 +96,20 @@ async def _chunks(asked: Submit | Steer) -> AsyncIterator[bytes]:
         yield raw[start : start + CHUNK_BYTES]
 
 
-async def answer(context: Context, engine: Tasks, sender: NodeId, chunks: AsyncIterator[bytes]) -> list[Any]:
+async def answer(
+    context: Context,
+    store: Journals,
+    create: Callable[..., Awaitable[TaskHandle]],
+    request: Request[AsyncIterator[bytes]],
+) -> list[Any]:
     """Carry out the request of a reader, with that reader's rights. Return an error or None, and the result."""
+    sender = request.sender
     guard = context.rights.guard
     assert guard is not None
     context.rights.require(WRITE_RECORDS)
     raw = bytearray()
     async with asyncio.timeout(ANSWER_S):
-        async for chunk in chunks:
+        async for chunk in request.body:
             raw += chunk
             if len(raw) > BYTES_MAX:
                 raise ValueRefused(
@@ -130,12 +120,12 @@ async def answer(context: Context, engine: Tasks, sender: NodeId, chunks: AsyncI
             asked = msgpack.decode(bytes(raw), type=Submit | Steer)
             if isinstance(asked, Submit):
                 guard.require(Need("task", asked.submission.name, asked.submission.namespace), sender)
-                task = await engine.create(asked.submission, is_first=asked.is_first)
+                task = await create(asked.submission, is_first=asked.is_first)
                 return [None, [task.id, task.copies]]
-            history = History(engine.store, asked.id)
+            history = History(store, asked.id)
             source = await history.refresh()
             guard.require(Need("task", history.status.task.name, history.status.task.namespace), sender)
-            await engine.store.command(source, history.status, asked.command, asked.what)
+            await store.command(source, history.status, asked.command, asked.what)
             return [None, None]
     except Closed:
         # An error in the answer is final. If the request itself fails, the reader tries another writer.

@@ -11,11 +11,10 @@ import asyncio
 from contextlib import suppress
 from itertools import chain
 from random import Random
-from typing import Protocol
+from typing import TYPE_CHECKING
 
 from gossamer.mesh.base.errors import MeshError
 from gossamer.mesh.base.loggers import escaping_logger
-from gossamer.mesh.core.extension import Context
 from gossamer.mesh.core.handler_ends import wait_for_handlers
 from gossamer.mesh.extensions.storage.errors import KeepersUnreachable
 from gossamer.mesh.extensions.tasks.api.handle import TaskHandle
@@ -26,11 +25,12 @@ from gossamer.mesh.extensions.tasks.journal.errors import TaskFailed, TaskOver, 
 from gossamer.mesh.extensions.tasks.journal.interface import TaskJournal
 from gossamer.mesh.extensions.tasks.journal.status import Status
 from gossamer.mesh.extensions.tasks.journal.submission import Submission
-from gossamer.mesh.extensions.tasks.store.store import TaskStore
-from gossamer.mesh.trust.principal import Principal
 from gossamer.transport.backoff import Backoff
 from gossamer.transport.identity import NodeId
 from gossamer.transport.upkeep import Upkeep
+
+if TYPE_CHECKING:
+    from gossamer.mesh.extensions.tasks.engine import Engine
 
 POLL_S = 0.05  # the first pause while a child still runs; it doubles
 POLL_MAX_S = 5.0
@@ -41,27 +41,7 @@ ERROR_CHARS_MAX = 500
 log = escaping_logger("gossamer.tasks")
 
 
-class Owners(Protocol):
-    async def may_work_on(self, node: NodeId, task_id: str) -> bool: ...
-
-
-class Tasks(Protocol):
-    """The attributes of ``Engine`` that this module uses. They are documented there."""
-
-    store: TaskStore
-    root_context: Context
-
-    @property
-    def worker(self) -> Owners: ...
-    def task(self, id: str) -> TaskHandle: ...
-    def agents_for(self, namespace: str, name: str) -> set[str]: ...
-    def can_run(self, status: Status) -> bool: ...
-    async def create(
-        self, submission: Submission, *, is_first: bool, is_admitted: bool, caller: Principal | None
-    ) -> TaskHandle: ...
-
-
-async def compensate(tasks: Tasks, journal: TaskJournal, rng: Random) -> None:
+async def compensate(engine: Engine, journal: TaskJournal, rng: Random) -> None:
     """Open the journal, and run the undos that are due. After a ``MeshError`` or a cancel this can be repeated."""
     journal.is_exclusive = True
     try:
@@ -69,14 +49,14 @@ async def compensate(tasks: Tasks, journal: TaskJournal, rng: Random) -> None:
         if not journal.status.is_undoing:
             await journal.update_head()
         elif not journal.status.undos.started:
-            await _wait_for_effects(tasks, journal.status, rng)
+            await _wait_for_effects(engine, journal.status, rng)
         while journal.status.is_undoing and not journal.is_lost:
-            await _run_next(tasks, journal)
+            await _run_next(engine, journal)
     finally:
         journal.close()
 
 
-async def _run_next(tasks: Tasks, journal: TaskJournal) -> None:
+async def _run_next(engine: Engine, journal: TaskJournal) -> None:
     undo = journal.status.undos.pending[-1]
     is_first = journal.status.undos.started != undo.id
     # This commits the end of the task too. A forced cancel may come first, and the entry then has no effect.
@@ -85,7 +65,7 @@ async def _run_next(tasks: Tasks, journal: TaskJournal) -> None:
     if not is_written or not parent.undos.is_next(undo.id):
         return
     if parent.request.is_forced:
-        end = await _cancel(tasks.task(undo.id), undo, parent.request.by)
+        end = await _cancel(engine.task(undo.id), undo, parent.request.by)
     else:
         submission = Submission(
             name=undo.task,
@@ -100,11 +80,11 @@ async def _run_next(tasks: Tasks, journal: TaskJournal) -> None:
             preference=undo.preference,
             role="undo",
         )
-        if not tasks.agents_for(undo.namespace, undo.task):
+        if not engine.agents_for(undo.namespace, undo.task):
             text = "the undos of the task %s wait for an agent that offers %r; `gossamer task cancel %s` skips that one"
             log.warning(text, parent.id, undo.task, undo.id)
         # The limit of pending tasks does not apply, since the undo takes the place of its parent.
-        handle = await tasks.create(submission, is_first=is_first, is_admitted=True, caller=parent.task.caller)
+        handle = await engine.create(submission, is_first=is_first, is_admitted=True, caller=parent.task.caller)
         end = await _end_of(handle, undo)
     if end.state != "completed":
         log.warning("in the task %s (%.200r), %s", parent.id, parent.task.name, undo_failure(end))
@@ -128,39 +108,39 @@ async def _cancel(handle: TaskHandle, undo: UndoRecorded, by: str) -> UndoEnded:
     return await _end_of(handle, undo)
 
 
-async def _wait_for_effects(tasks: Tasks, parent: Status, rng: Random) -> None:
+async def _wait_for_effects(engine: Engine, parent: Status, rng: Random) -> None:
     """Return when ``parent`` and the tasks below it can have no effect any more. Its end has canceled the open ones."""
     for owner, at_ms in parent.owner.silent_at:
-        await _wait_for_owner(tasks, NodeId.parse(owner), parent.id, await _left_s(tasks, at_ms), rng)
+        await _wait_for_owner(engine, NodeId.parse(owner), parent.id, await _left_s(engine, at_ms), rng)
     for node in dict.fromkeys(chain(*parent.undos.reached.values())):
-        left_s = await _left_s(tasks, parent.ended_ms or 0)
-        await wait_for_handlers(tasks.root_context, NodeId.parse(node), parent.id, left_s)
+        left_s = await _left_s(engine, parent.ended_ms or 0)
+        await wait_for_handlers(engine.root_context, NodeId.parse(node), parent.id, left_s)
     for child in [*parent.child_records.values()]:
         is_complete = child.end is not None and child.end.state == "completed"
         if not child.started.is_detached and not is_complete:
             with suppress(UnknownTask, KeepersUnreachable):
-                await _wait_for_effects(tasks, await _at_rest(tasks, child, rng), rng)
+                await _wait_for_effects(engine, await _at_rest(engine, child, rng), rng)
 
 
-async def _left_s(tasks: Tasks, since_ms: int) -> float:
+async def _left_s(engine: Engine, since_ms: int) -> float:
     """Return how much longer to wait for another node, if the wait began at ``since_ms``."""
-    return OTHER_NODE_S - max(0, await tasks.store.records.clock.now_ms() - since_ms) / 1000
+    return OTHER_NODE_S - max(0, await engine.store.records.clock.now_ms() - since_ms) / 1000
 
 
-async def _wait_for_owner(tasks: Tasks, owner: NodeId, task_id: str, limit_s: float, rng: Random) -> None:
+async def _wait_for_owner(engine: Engine, owner: NodeId, task_id: str, limit_s: float, rng: Random) -> None:
     backoff = Backoff(POLL_S, POLL_MAX_S, rng)
     with suppress(TimeoutError):
         async with asyncio.timeout(limit_s):
-            while await tasks.worker.may_work_on(owner, task_id):
+            while await engine.worker.may_work_on(owner, task_id):
                 # No event reports the end of work on another node.
                 with Upkeep():
                     await asyncio.sleep(backoff.next_s())
 
 
-async def _at_rest(tasks: Tasks, child: Child, rng: Random) -> Status:
+async def _at_rest(engine: Engine, child: Child, rng: Random) -> Status:
     """Return the status of a child when its function and its undos have ended, or no node can run that function."""
     loop = asyncio.get_running_loop()
-    handle = tasks.task(child.started.id)
+    handle = engine.task(child.started.id)
     backoff = Backoff(POLL_S, POLL_MAX_S, rng)
     reached_at = loop.time()
     while True:
@@ -171,7 +151,7 @@ async def _at_rest(tasks: Tasks, child: Child, rng: Random) -> Status:
                 raise
         else:
             reached_at = loop.time()
-            is_stopped = status.is_finished or (status.is_over and not tasks.can_run(status))
+            is_stopped = status.is_finished or (status.is_over and not engine.can_run(status))
             if is_stopped and not status.undos.pending:
                 return status
             if not status.is_over and status.request.do != "cancel":
