@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from itertools import chain
-from random import Random
 from typing import TYPE_CHECKING
 
 from gossamer.mesh.base.errors import MeshError
@@ -18,6 +17,7 @@ from gossamer.mesh.base.loggers import escaping_logger
 from gossamer.mesh.core.handler_ends import wait_for_handlers
 from gossamer.mesh.extensions.storage.errors import KeepersUnreachable
 from gossamer.mesh.extensions.tasks.api.handle import TaskHandle
+from gossamer.mesh.extensions.tasks.execution.children import BACKOFF_STREAM
 from gossamer.mesh.extensions.tasks.journal.advice import undo_failure
 from gossamer.mesh.extensions.tasks.journal.child_records import Child
 from gossamer.mesh.extensions.tasks.journal.entries import UndoEnded, UndoRecorded, UndoStarted
@@ -41,7 +41,7 @@ ERROR_CHARS_MAX = 500
 log = escaping_logger("gossamer.tasks")
 
 
-async def compensate(engine: Engine, journal: TaskJournal, rng: Random) -> None:
+async def compensate(engine: Engine, journal: TaskJournal) -> None:
     """Open the journal, and run the undos that are due. After a ``MeshError`` or a cancel this can be repeated."""
     journal.is_exclusive = True
     try:
@@ -49,7 +49,7 @@ async def compensate(engine: Engine, journal: TaskJournal, rng: Random) -> None:
         if not journal.status.is_undoing:
             await journal.update_head()
         elif not journal.status.undos.started:
-            await _wait_for_effects(engine, journal.status, rng)
+            await _wait_for_effects(engine, journal.status)
         while journal.status.is_undoing and not journal.is_lost:
             await _run_next(engine, journal)
     finally:
@@ -108,18 +108,18 @@ async def _cancel(handle: TaskHandle, undo: UndoRecorded, by: str) -> UndoEnded:
     return await _end_of(handle, undo)
 
 
-async def _wait_for_effects(engine: Engine, parent: Status, rng: Random) -> None:
+async def _wait_for_effects(engine: Engine, parent: Status) -> None:
     """Return when ``parent`` and the tasks below it can have no effect any more. Its end has canceled the open ones."""
     for owner, at_ms in parent.owner.silent_at:
-        await _wait_for_owner(engine, NodeId.parse(owner), parent.id, await _left_s(engine, at_ms), rng)
+        await _wait_for_owner(engine, NodeId.parse(owner), parent.id, await _left_s(engine, at_ms))
     for node in dict.fromkeys(chain(*parent.undos.reached.values())):
         left_s = await _left_s(engine, parent.ended_ms or 0)
-        await wait_for_handlers(engine.root_context, NodeId.parse(node), parent.id, left_s)
+        await wait_for_handlers(engine.context.root, NodeId.parse(node), parent.id, left_s)
     for child in [*parent.child_records.values()]:
         is_complete = child.end is not None and child.end.state == "completed"
         if not child.started.is_detached and not is_complete:
             with suppress(UnknownTask, KeepersUnreachable):
-                await _wait_for_effects(engine, await _at_rest(engine, child, rng), rng)
+                await _wait_for_effects(engine, await _at_rest(engine, child))
 
 
 async def _left_s(engine: Engine, since_ms: int) -> float:
@@ -127,8 +127,8 @@ async def _left_s(engine: Engine, since_ms: int) -> float:
     return OTHER_NODE_S - max(0, await engine.store.records.clock.now_ms() - since_ms) / 1000
 
 
-async def _wait_for_owner(engine: Engine, owner: NodeId, task_id: str, limit_s: float, rng: Random) -> None:
-    backoff = Backoff(POLL_S, POLL_MAX_S, rng)
+async def _wait_for_owner(engine: Engine, owner: NodeId, task_id: str, limit_s: float) -> None:
+    backoff = Backoff(POLL_S, POLL_MAX_S, engine.context.rng(BACKOFF_STREAM))
     with suppress(TimeoutError):
         async with asyncio.timeout(limit_s):
             while await engine.worker.may_work_on(owner, task_id):
@@ -137,11 +137,11 @@ async def _wait_for_owner(engine: Engine, owner: NodeId, task_id: str, limit_s: 
                     await asyncio.sleep(backoff.next_s())
 
 
-async def _at_rest(engine: Engine, child: Child, rng: Random) -> Status:
+async def _at_rest(engine: Engine, child: Child) -> Status:
     """Return the status of a child when its function and its undos have ended, or no node can run that function."""
     loop = asyncio.get_running_loop()
     handle = engine.task(child.started.id)
-    backoff = Backoff(POLL_S, POLL_MAX_S, rng)
+    backoff = Backoff(POLL_S, POLL_MAX_S, engine.context.rng(BACKOFF_STREAM))
     reached_at = loop.time()
     while True:
         try:

@@ -89,7 +89,7 @@ class TasksExtension(Extension):
     def release(self) -> None:
         """Let other nodes continue the tasks that run here."""
         for engine in self._engines():
-            engine.drain()
+            engine.worker.drain()
 
     def _on_rights(self) -> None:
         """Decide anew for each agent whether its tasks run here, and in which engine."""

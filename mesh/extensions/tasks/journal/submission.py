@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from datetime import datetime, timedelta
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
@@ -67,13 +67,6 @@ class Submission(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     queued_ms: int = 0  # see ``Submitted``
 
 
-class Prepared(NamedTuple):
-    """A submission, and the type of its result. ``returns`` is None if that is not known."""
-
-    submission: Submission
-    returns: Any
-
-
 def prepare(
     task: str | Callable[..., Any],
     arguments: Any = None,
@@ -93,9 +86,10 @@ def prepare(
     by: str = "",
     id: str | None = None,
     is_checked_later: bool = False,
-) -> Prepared:
+) -> tuple[Submission, Any]:
     """Check and encode the arguments of ``submit``. Raises ``ValueError``, ``TypeError`` and ``UnfitValue``.
 
+    Returns the submission and the type of its result, or None if that is not known.
     A function with ``@agent.task`` gives its name. Its namespace, version and return annotation are the defaults.
     With ``is_checked_later``, the caller uses ``check_arguments`` itself.
     """
@@ -159,7 +153,7 @@ def prepare(
     )
     if not is_checked_later:
         check_arguments(task, arguments, submission)
-    return Prepared(submission, returns)
+    return submission, returns
 
 
 def check_arguments(task: str | Callable[..., Any], arguments: Any, submission: Submission) -> None:

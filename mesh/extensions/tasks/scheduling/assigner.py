@@ -20,13 +20,11 @@ from gossamer.mesh.base.errors import MeshError, NoHandler
 from gossamer.mesh.base.loggers import escaping_logger
 from gossamer.mesh.base.waits import wait_for_event
 from gossamer.mesh.core.extension import Context
-from gossamer.mesh.core.node import CoreNode
 from gossamer.mesh.extensions.agents.directory import Directory
 from gossamer.mesh.extensions.records.wire import CREATED, Header, Row, encode
-from gossamer.mesh.extensions.tasks.journal.entries import Ended, StateChanged
+from gossamer.mesh.extensions.tasks.journal.entries import StateChanged
 from gossamer.mesh.extensions.tasks.journal.head import ENDED, Head
 from gossamer.mesh.extensions.tasks.journal.interface import TaskJournal
-from gossamer.mesh.extensions.tasks.journal.status import Status
 from gossamer.mesh.extensions.tasks.journal.wire import (
     FREE,
     HELD,
@@ -52,7 +50,6 @@ from gossamer.mesh.extensions.tasks.scheduling.decisions import (
     open_head,
 )
 from gossamer.mesh.extensions.tasks.scheduling.finisher import Finisher
-from gossamer.mesh.extensions.tasks.scheduling.metrics import TaskMetrics
 from gossamer.mesh.extensions.tasks.scheduling.node_failures import NodeFailures
 from gossamer.mesh.extensions.tasks.scheduling.open_task import Agent, OpenTask, node_id
 from gossamer.mesh.extensions.tasks.scheduling.queue import Candidates, Kind, Queue
@@ -87,20 +84,17 @@ class Assigner:
 
     def __init__(
         self,
-        node: CoreNode,
         context: Context,
         store: TaskStore,
         directory: Directory,
-        cancel_children: Callable[[Status, Ended], Coroutine[Any, Any, None]],
+        finisher: Finisher,
         compensate: Callable[[TaskJournal], Coroutine[Any, Any, None]],
-        metrics: TaskMetrics,
     ) -> None:
-        self._node = node
         self._context = context
         self._store = store
         self._directory = directory
         self._compensate = compensate
-        self._finisher = Finisher(context, store, directory, cancel_children, metrics)
+        self._finisher = finisher
         self._records = store.records
         self._members = store.records.members
         self._open: dict[str, OpenTask] = {}
@@ -662,7 +656,7 @@ class Assigner:
 
     def _choose(self, agents: list[Agent], key: str) -> Agent:
         """Return one of the agents that have most slots. The key breaks ties, so that tasks are spread."""
-        me = self._node.id
+        me = self._context.id
         # Another node saves a write. It can begin before its start is written, since this node would know if the task
         # ended its process.
         candidates = [agent for agent in agents if agent.node != me and self._slots(agent) > 0]
