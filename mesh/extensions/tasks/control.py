@@ -545,10 +545,7 @@ def task_fields(node: Members, task: TaskHandle) -> dict[str, Any]:
         "undos": _undos(status),
         "parent": status.parent,
         "agent": status.task.agent,
-        "attempts": [
-            {"error": attempt.error, "at_ms": attempt.at_ms, "step": attempt.step, "traceback": attempt.traceback}
-            for attempt in status.attempts
-        ],
+        "attempts": [asdict(attempt) for attempt in status.attempts],
         "steps": steps,
         "arguments": status.task.arguments,
         "version": status.version,
