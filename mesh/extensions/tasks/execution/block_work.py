@@ -7,7 +7,7 @@ not be free before they have ended. The function does not wait for that, as it d
 from __future__ import annotations
 
 from gossamer.mesh.extensions.tasks.execution.ownership import ONCE_S, Ownership
-from gossamer.mesh.extensions.tasks.execution.replay import Operation
+from gossamer.mesh.extensions.tasks.execution.replay import Operation, with_callers
 
 
 class BlockWork:
@@ -39,10 +39,9 @@ class BlockWork:
 
     def exempt(self, step: Operation | None) -> None:
         """Cease to wait for ``step`` and its callers, since it asks for what the block holds."""
-        while step is not None:
-            self._open.discard(step)
-            self._outliving.discard(step.name)
-            step = step.parent
+        for caller in with_callers(step):
+            self._open.discard(caller)
+            self._outliving.discard(caller.name)
         self._own.notify()
 
     async def wait(self) -> None:

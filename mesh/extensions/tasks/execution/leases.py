@@ -38,7 +38,7 @@ from gossamer.mesh.extensions.consensus.base.errors import LeaseLost, LockTimeou
 from gossamer.mesh.extensions.consensus.recipes.lease import GAP, Claim, Write
 from gossamer.mesh.extensions.tasks.execution.attempt import STEP, RunningAttempt
 from gossamer.mesh.extensions.tasks.execution.block_work import BlockWork
-from gossamer.mesh.extensions.tasks.execution.replay import Operation
+from gossamer.mesh.extensions.tasks.execution.replay import Operation, with_callers
 from gossamer.mesh.extensions.tasks.execution.scheduler import Scope
 from gossamer.mesh.extensions.tasks.journal import failures, rewind
 from gossamer.mesh.extensions.tasks.journal.entries import (
@@ -577,11 +577,7 @@ class LockMisses:
 
     def record_before(self, operation: Operation) -> None:
         """Record the misses from which ``operation`` may follow."""
-        callers = {""}
-        step = operation.parent
-        while step is not None:
-            callers.add(step.name)
-            step = step.parent
+        callers = {"", *(step.name for step in with_callers(operation.parent))}
         for call, miss in list(self._unrecorded.items()):
             if miss.step in callers:
                 self._attempt.own.add(self._unrecorded.pop(call))

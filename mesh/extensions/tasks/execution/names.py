@@ -12,7 +12,7 @@ from types import CodeType, FrameType
 from typing import Any, NamedTuple
 
 from gossamer.mesh.base.own_code import is_own_code
-from gossamer.mesh.extensions.tasks.execution.replay import Operation
+from gossamer.mesh.extensions.tasks.execution.replay import Operation, with_callers
 from gossamer.mesh.extensions.tasks.journal.entries import Sampled, TimerStarted
 from gossamer.mesh.extensions.tasks.journal.errors import NameInUse
 from gossamer.mesh.extensions.tasks.journal.operation_names import NAMED, SIGNAL, TIMER
@@ -162,9 +162,8 @@ class OperationNames:
 
     def _take(self, operation: str, parent: Operation | None) -> None:
         self._used.add(operation)
-        while parent is not None:
-            parent.names.append(operation)
-            parent = parent.parent
+        for caller in with_callers(parent):
+            caller.names.append(operation)
 
     def replayed(self, step: Operation, inner: Iterable[str], status: Status) -> None:
         """Use the names ``inner``, which ``step`` called when it ran.
@@ -221,9 +220,8 @@ class OperationNames:
             operation = similar or operation
         self._open_waits.add(operation)
         self._used_waits.add(operation)
-        while parent is not None:
-            parent.sleeps.add(operation)
-            parent = parent.parent
+        for caller in with_callers(parent):
+            caller.sleeps.add(operation)
         return operation
 
     def join(self, child: str, parent: Operation | None) -> str:

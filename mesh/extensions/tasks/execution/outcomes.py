@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from gossamer.mesh.extensions.tasks.execution.attempt_parts import Phase
 from gossamer.mesh.extensions.tasks.execution.call_order import CallOrder
 from gossamer.mesh.extensions.tasks.execution.cleanup import WITH_CLEANUP
-from gossamer.mesh.extensions.tasks.execution.replay import Operation
+from gossamer.mesh.extensions.tasks.execution.replay import Operation, with_callers
 from gossamer.mesh.extensions.tasks.journal.entries import Cleared
 from gossamer.mesh.extensions.tasks.journal.operation_names import TIMER
 from gossamer.mesh.extensions.tasks.journal.status import Outcome
@@ -225,10 +225,5 @@ async def _record_cancel(
 
 def _unblocked(operations: list[Operation]) -> list[Operation]:
     """Return the operations that do not wait for other branches, nor enclose one that does."""
-    blocked = set()
-    for operation in operations:
-        step = operation if operation.awaits_branches else None
-        while step is not None:
-            blocked.add(step)
-            step = step.parent
+    blocked = {step for operation in operations if operation.awaits_branches for step in with_callers(operation)}
     return [operation for operation in operations if operation not in blocked]

@@ -5,7 +5,7 @@ This module does no I/O. ``attempt`` reports what the function does, and carries
 
 from __future__ import annotations
 
-from collections.abc import Collection, Coroutine, Iterable
+from collections.abc import Collection, Coroutine, Iterable, Iterator
 from dataclasses import dataclass, field
 from random import Random
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias
@@ -83,7 +83,7 @@ class Operation:
 
     def is_below(self, step: Operation) -> bool:
         """Return whether ``step`` has called it, at any depth."""
-        return self.parent is not None and (self.parent is step or self.parent.is_below(step))
+        return step in with_callers(self.parent)
 
     @property
     def is_in_once(self) -> bool:
@@ -105,6 +105,13 @@ class Operation:
         """Whether an overdue step has called it, and no running ``once`` in between needs it."""
         parent = self.parent
         return parent is not None and (parent.is_overdue or (not parent.is_once and parent.is_in_overdue))
+
+
+def with_callers(operation: Operation | None) -> Iterator[Operation]:
+    """Yield ``operation`` and the steps around it, the innermost first. None stands for the task's function."""
+    while operation is not None:
+        yield operation
+        operation = operation.parent
 
 
 class Activity:
@@ -229,14 +236,12 @@ class Errors:
         if raised.kind == "cancel" and raised.operation in self.unused_cancels:
             return True
         # Only its callers count. Steps that run beside them cannot see the error.
-        caller = raised.caller
-        while caller is not None:
+        for caller in with_callers(raised.caller):
             if caller.last_call > raised.newest_number:
                 return False
             if caller is failed:
                 # The step is tried again, so the code around it does not see the error either.
                 return True
-            caller = caller.parent
         return self._last_call <= raised.newest_number
 
     def _may_be_followed(self, cancel: Raised, chain: Collection[int], failed: Operation | None) -> bool:

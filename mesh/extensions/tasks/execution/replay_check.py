@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from gossamer.mesh.base.loggers import escaping_logger
 from gossamer.mesh.extensions.agents.digests import digest
-from gossamer.mesh.extensions.tasks.execution.replay import Operation, bounded_names
+from gossamer.mesh.extensions.tasks.execution.replay import Operation, bounded_names, with_callers
 from gossamer.mesh.extensions.tasks.journal.call_records import differing
 from gossamer.mesh.extensions.tasks.journal.entries import Answered, CallDiffered, CallDigested, CallKind
 from gossamer.mesh.extensions.tasks.journal.interface import TaskJournal
@@ -245,9 +245,5 @@ class ReplayCheck:
     def record(self, operation: Operation) -> None:
         """Record the arguments of ``operation``. The entry is sent with the one that begins it."""
         assert operation.call is not None
-        steps = []
-        step = operation.parent
-        while step is not None:
-            steps.append(step.name)
-            step = step.parent
+        steps = [step.name for step in with_callers(operation.parent)]
         self._journal.add(replace(operation.call, name=operation.name, steps=bounded_names(reversed(steps))))
