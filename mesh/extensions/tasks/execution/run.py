@@ -10,7 +10,6 @@ import asyncio
 import dataclasses
 import traceback
 from collections.abc import Awaitable, Sequence
-from functools import lru_cache
 from shlex import quote
 from typing import Any, TypeVar
 
@@ -58,7 +57,7 @@ from gossamer.mesh.extensions.tasks.journal.entries import (
 )
 from gossamer.mesh.extensions.tasks.journal.errors import HOW_TO_RESOLVE, Fatal, UnfitValue
 from gossamer.mesh.extensions.tasks.journal.large_values import large_of
-from gossamer.mesh.extensions.tasks.journal.logs import audit_end, log_end
+from gossamer.mesh.extensions.tasks.journal.logs import audit_end, log_end, warn_once
 from gossamer.mesh.extensions.tasks.journal.operation_names import NAMES_SHOWN, shown_names
 from gossamer.mesh.extensions.tasks.journal.refusals import compensations
 from gossamer.mesh.extensions.tasks.journal.spans import task_span
@@ -87,16 +86,6 @@ SECOND_REPLAY = "it is replayed once more, to find the arguments that vary betwe
 T = TypeVar("T")
 
 log = escaping_logger("gossamer.tasks")
-
-
-@lru_cache(256)
-def _warn_of_result(task: str, reason: str) -> None:
-    """Log a result that does not fit its type. The cache keeps each task from repeating the warning."""
-    log.warning(
-        "the result of the task %r does not match its return annotation, so a typed read changes or rejects it: %s",
-        task,
-        reason,
-    )
 
 
 class TaskRun:
@@ -763,7 +752,10 @@ def _check_result(function: TaskFunction, result: Any) -> None:
         values.encode(result, result_type)
     except values.ValueUnfit as unfit:
         # The task does not fail: its work is done, and a reader without the type gets the plain form.
-        _warn_of_result(function.name, str(unfit))
+        text = (
+            "the result of the task %r does not match its return annotation, so a typed read changes or rejects it: %s"
+        )
+        warn_once(text, function.name, str(unfit))
 
 
 def _error_of(attempt: RunningAttempt, main: asyncio.Task[Any]) -> BaseException | None:

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import copy_context
 from dataclasses import replace
-from functools import lru_cache, partial
+from functools import partial
 from math import inf
 from types import GenericAlias
 from typing import Any
@@ -41,6 +41,7 @@ from gossamer.mesh.extensions.tasks.journal.entries import (
     TryFailed,
 )
 from gossamer.mesh.extensions.tasks.journal.errors import NotAwaited, TookTooLong, Uncertain, UnfitValue
+from gossamer.mesh.extensions.tasks.journal.logs import warn_once
 from gossamer.mesh.extensions.tasks.journal.spans import step_span
 from gossamer.mesh.extensions.tasks.journal.status import Outcome
 from gossamer.mesh.messaging.content.received import follower
@@ -53,29 +54,6 @@ CALL_MODULES = ("gossamer.mesh.shared_methods", "gossamer.mesh.node", "gossamer.
 CONFIRM_AFTER_S = (0.1, 1.0, 1.0)  # a ``once`` whose start was committed longer ago asks the majority again
 
 log = escaping_logger("gossamer.tasks")
-
-
-@lru_cache(256)
-def _warn_unresolved(function: str) -> None:
-    log.warning(
-        "the return annotation of %s is not defined at run time, so its result comes back as plain values; import "
-        "the type at module level",
-        function,
-    )
-
-
-@lru_cache(256)
-def _warn_of_annotation(function: str, complaint: str) -> None:
-    log.warning("the result of %s is recorded, although its return annotation is wrong: %s", function, complaint)
-
-
-@lru_cache(256)
-def _warn_of_retry_for(task: str) -> None:
-    log.warning(
-        "a `once` of the task %.200r ignores retry_for, since it is never tried again. Use a step if its function is "
-        "idempotent, or else catch the errors after which nothing has run, and call `once` with a new name",
-        task,
-    )
 
 
 def node_method(function: Callable[..., Any]) -> str:
@@ -115,7 +93,11 @@ class Step:
             returns = named["returns"]
             self._wanted = GenericAlias(list, returns) if node_method(function) == "call_each" else returns
         if self._wanted is Unresolved:
-            _warn_unresolved(getattr(function, "__qualname__", "a step"))
+            warn_once(
+                "the return annotation of %s is not defined at run time, so its result comes back as plain values; "
+                "import the type at module level",
+                getattr(function, "__qualname__", "a step"),
+            )
         self._function = function
         self._reading: Reading = "strict"
         self._raw: bytes | None = None  # what the function returned in this call
@@ -313,7 +295,12 @@ class Step:
         attempt = self._attempt
         operation = self._operation
         if self._policy.retry_for_s is not None:
-            _warn_of_retry_for(attempt.status.task.name)
+            warn_once(
+                "a `once` of the task %.200r ignores retry_for, since it is never tried again. Use a step if its "
+                "function is idempotent, or else catch the errors after which nothing has run, and call `once` with "
+                "a new name",
+                attempt.status.task.name,
+            )
         await attempt.wait_for_key(operation)
         # Only a majority can commit the start. And the timeout of an enclosing step waits for each running ``once``,
         # so new ones could put it off for ever.
@@ -564,7 +551,8 @@ class Step:
         self._raw = result.raw
         self._reading = result.reading
         if result.complaint:
-            _warn_of_annotation(getattr(self._function, "__qualname__", "a step"), result.complaint)
+            text = "the result of %s is recorded, although its return annotation is wrong: %s"
+            warn_once(text, getattr(self._function, "__qualname__", "a step"), result.complaint)
 
     def _error_for_inner_cancel(self, cancel: asyncio.CancelledError) -> Exception:
         text = "raised CancelledError, although it was not cancelled: something that it awaited was"

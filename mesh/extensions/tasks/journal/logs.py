@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 from gossamer.mesh.base.loggers import escaping_logger
 from gossamer.mesh.extensions.audit.extension import AuditExtension
 from gossamer.mesh.extensions.tasks.journal.advice import advice_on
@@ -9,6 +11,12 @@ from gossamer.mesh.extensions.tasks.journal.entries import Accepted, Answered, C
 from gossamer.mesh.extensions.tasks.journal.status import Status
 
 log = escaping_logger("gossamer.tasks")
+
+
+@lru_cache(1024)
+def warn_once(text: str, *arguments: str) -> None:
+    """Log a mistake in a program, which each task of a function would otherwise repeat."""
+    log.warning(text, *arguments)
 
 
 def caller_fields(audit: AuditExtension) -> dict[str, str]:
