@@ -585,7 +585,6 @@ INTROSPECTING = (
     "mesh/extensions/tasks/execution/context.py",
     "mesh/extensions/tasks/execution/forgotten.py",
     "mesh/extensions/tasks/execution/names.py",
-    "mesh/extensions/tasks/execution/run.py",
     "mesh/extensions/tasks/execution/tracebacks.py",
     "mesh/extensions/tasks/journal/error_modules.py",  # reads a module in order not to run it
     "mesh/messaging/calls/registry.py",

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-import traceback
 from collections.abc import Awaitable, Sequence
 from shlex import quote
 from typing import Any, TypeVar
@@ -19,7 +18,6 @@ from msgspec.structs import replace
 from gossamer.crdt.typed.plain import SCALARS
 from gossamer.mesh.base.errors import Closed
 from gossamer.mesh.base.loggers import escaping_logger
-from gossamer.mesh.base.own_code import is_own_code
 from gossamer.mesh.core.extension import Context
 from gossamer.mesh.core.function_threads import HERE
 from gossamer.mesh.core.node import CoreNode
@@ -590,12 +588,11 @@ class TaskRun:
             if self.status.has_undos:
                 verdict = replace(verdict, error=verdict.error.replace(HOW_TO_RESOLVE, ""))
         log.warning(
-            "%s %s (%s) failed%s%s: %.300r\n%s",
+            "%s %s (%s) failed%s: %.300r\n%s",
             "the task" if isinstance(verdict, Ended) else "an attempt of the task",
             self.status.id,
             function.name,
             f" in {verdict.step!r}" if verdict.step else "",
-            _source_line(error),
             verdict.error,
             trace.rstrip(),
             extra=log_fields(error, verdict.error, trace.rstrip()),
@@ -772,19 +769,3 @@ def _error_of(attempt: RunningAttempt, main: asyncio.Task[Any]) -> BaseException
         return error
     # A step without ``await`` has never run. The task must not complete as if it had.
     return attempt.calls.forgotten.error() if attempt.has_calls else None
-
-
-def _source_line(error: BaseException) -> str:
-    """Return " at FILE:LINE" for the innermost frame of the application, or else of a library, or else ""."""
-    in_application = ""
-    in_library = ""
-    for frame, line in traceback.walk_tb(error.__traceback__):
-        package, _, _ = frame.f_globals.get("__name__", "").partition(".")
-        if is_own_code(frame) or package == "asyncio":
-            continue
-        file = frame.f_code.co_filename
-        if "site-packages" in file:
-            in_library = f" at {file}:{line}"
-        else:
-            in_application = f" at {file}:{line}"
-    return in_application or in_library
