@@ -381,9 +381,13 @@ class RunningAttempt:
                 return operation.name
         return ""
 
-    async def stop_here(self, why: Interruption) -> None:
-        """Interrupt the attempt from one of its operations. This never returns: it waits until it is cancelled."""
-        self.interrupt(why)
+    async def stop_here(self, *, unfit: str = "") -> None:
+        """End the attempt from one of its operations. This never returns: it waits until it is cancelled.
+
+        With a reason why the code is ``unfit``, the task waits for other code. Otherwise it is replayed.
+        """
+        self.end.unfit = unfit or self.end.unfit
+        self.interrupt("moved")
         await self._loop.create_future()
 
     # -- a replay after the engine has used up a timeout -------------------------------------------------------------

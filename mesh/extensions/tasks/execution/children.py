@@ -390,7 +390,7 @@ class Children:
             f"again with `gossamer task resolve {self._status.id} --accept`, which can repeat a `once`"
         )
         await attempt.safe_point(operation)  # which lets a ``once`` of another branch finish
-        await attempt.stop_here("moved")
+        await attempt.stop_here()
 
     async def _wait_if_missing(self, attempt: RunningAttempt, operation: Operation, id: str) -> None:
         """If no member has this child, wait until its watcher has found out why."""
@@ -464,8 +464,7 @@ class Children:
             except (UnexpectedResult, values.ValueUnfit) as unfit:
                 # If this were raised, the function could take another branch than it did with the earlier code.
                 cause = unfit.__cause__ or unfit
-                attempt.end.unfit = f"the result of the child {name!r} does not fit the code here: {cause}"
-                await attempt.stop_here("moved")
+                await attempt.stop_here(unfit=f"the result of the child {name!r} does not fit the code here: {cause}")
         await deliver(attempt, operation, outcome)
         if end.state == "completed":
             return value

@@ -236,8 +236,8 @@ class Cleanup:
             await self._own.wait(lambda: not self._is_withheld(operation))
             calls.join_sequencer(operation, outcome)
 
-    async def stop_for_cancel(self, operation: Operation) -> None:
-        """Wait for the interruption, which comes at once unless a call beside ``operation`` is shielded from it."""
+    async def stop_for_cancel(self) -> None:
+        """Wait for the interruption, which comes at once unless a call in another branch is shielded from it."""
         if not (self._shields_once() or self._shields_step()):
             self._attempt.interrupt("canceled")
         await self._loop.create_future()

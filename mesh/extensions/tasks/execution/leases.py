@@ -314,10 +314,9 @@ class Leases:
         # After a failure, the error may have ended the block before this call.
         has_failed = attempt.status.attempts or attempt.status.retry.count
         if not has_failed and record.step == "":
-            attempt.end.unfit = (
-                f"{name!r} is new in a block of {record.lock} that has ended: give it a block of its own"
+            await attempt.stop_here(
+                unfit=f"{name!r} is new in a block of {record.lock} that has ended: give it a block of its own"
             )
-            await attempt.stop_here("moved")
 
     def _record(self, hold: Hold, operation: Operation) -> None:
         claim = hold.claim

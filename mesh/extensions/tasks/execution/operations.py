@@ -62,10 +62,9 @@ async def require_kind(attempt: RunningAttempt, name: str, kind: str) -> None:
     else:
         return
     if recorded != kind:
-        attempt.end.unfit = (
-            f"{name!r} is recorded as a {recorded}, and is a {kind} in the code here: give it a new name"
+        await attempt.stop_here(
+            unfit=f"{name!r} is recorded as a {recorded}, and is a {kind} in the code here: give it a new name"
         )
-        await attempt.stop_here("moved")
 
 
 async def outcome_of(attempt: RunningAttempt, operation: Operation) -> Outcome:
@@ -73,7 +72,7 @@ async def outcome_of(attempt: RunningAttempt, operation: Operation) -> Outcome:
     outcome = attempt.status.outcomes.get(operation.name)
     if outcome is None:
         # The function must not act on an outcome that a replay would not find.
-        await attempt.stop_here("moved")
+        await attempt.stop_here()
     assert outcome is not None
     return outcome
 
@@ -143,8 +142,7 @@ async def ask(
             asked = attempt.status.question_records.own.get(name)
             if asked is None or asked.returns != schema:
                 # Other code has asked, and may have acted on this answer. So the answer has to stay.
-                attempt.end.unfit = f"the answer to {name!r} does not fit the code here: {wrong}"
-                await attempt.stop_here("moved")
+                await attempt.stop_here(unfit=f"the answer to {name!r} does not fit the code here: {wrong}")
             # The answer fails a check that the schema cannot express, so the question is asked again.
             reason = f"the answer was refused: {wrong}"[:REFUSAL_CHARS_MAX]
             await attempt.write(operation, Cleared(name, "answer", reason))

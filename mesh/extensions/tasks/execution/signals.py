@@ -63,8 +63,7 @@ class Receive:
             value = await filled_in(attempt, operation, operation.name, await self._reading_of(signal), self._build)
         except values.ValueUnfit as wrong:
             # Other code has received it, and may have acted on it.
-            attempt.end.unfit = f"the received signal {self._name!r} does not fit the code here: {wrong}"
-            await attempt.stop_here("moved")
+            await attempt.stop_here(unfit=f"the received signal {self._name!r} does not fit the code here: {wrong}")
         await deliver(attempt, operation, outcome)
         return value
 

@@ -139,10 +139,9 @@ class Step:
                     await attempt.write(operation, Cleared(self._name, "answer", self._note))
                     return await self.result(is_once=True)
                 # An error would send the function down another path than before. So the task waits for other code.
-                attempt.end.unfit = (
-                    f"the recorded result of the step {self._name!r} does not fit the code here: {wrong}"
+                await attempt.stop_here(
+                    unfit=f"the recorded result of the step {self._name!r} does not fit the code here: {wrong}"
                 )
-                await attempt.stop_here("moved")
             await deliver(attempt, operation, outcome)
             return value
         error = self._error_of(outcome)
@@ -346,7 +345,7 @@ class Step:
         if isinstance(self._error, _Withdrawn):
             await self._clear_start()
             if self._is_canceled:
-                await attempt.cleanup.stop_for_cancel(operation)
+                await attempt.cleanup.stop_for_cancel()
             # The task moves here, and its next owner makes the call.
             await attempt.safe_point(operation)
             await self._start_once()
@@ -459,7 +458,7 @@ class Step:
             entry = None
         if attempt.status.request.do == "cancel" and not (operation.is_cleanup or operation.is_called_by_once):
             attempt.update()
-            await attempt.cleanup.stop_for_cancel(operation)
+            await attempt.cleanup.stop_for_cancel()
         await attempt.check(operation)
 
     async def _try(self) -> None:
