@@ -9,12 +9,12 @@ from typing import NamedTuple
 
 from gossamer.mesh.extensions.agents.records import AgentRecord
 from gossamer.mesh.extensions.tasks.journal.head import ENDED, RESTORED, Head, State, restored_state
+from gossamer.mesh.extensions.tasks.journal.operation_names import shown_names
 from gossamer.mesh.extensions.tasks.journal.status import Status
 from gossamer.mesh.extensions.tasks.scheduling.open_task import node_id
 from gossamer.mesh.extensions.tasks.scheduling.queue import Kind
 from gossamer.transport.identity import NodeId
 
-NAMES_SHOWN = 5
 LAST_S = 253_402_300_799  # the end of the year 9999, which is the last one of a datetime
 
 
@@ -101,7 +101,7 @@ class Reasons:
                 names = ", ".join(dict.fromkeys(repr(wait.name) for wait in status.awaited_signals))
                 return f"it waits for the signal {names}"
             case "failed" if status.onces.late_results and status.can_retry:
-                names = ", ".join(f"{name!r:.80}" for name in [*status.onces.late_results][:NAMES_SHOWN])
+                names = shown_names(status.onces.late_results)
                 return f"the result of {names} came late: `gossamer task retry {status.id}` continues with it"
             case "canceled" if status.call_records.hold:
                 return f"its clean-up has yet to run: {status.call_records.hold}"
@@ -171,10 +171,7 @@ class Reasons:
         children = [child.started for child in status.child_records.values() if child.end is None]
         if not children:
             return ""
-        names = ", ".join(f"{child.name!r:.80}" for child in children[:NAMES_SHOWN])
-        reason = f"it waits for a child; open are {names}"
-        if len(children) > NAMES_SHOWN:
-            reason += f" and {len(children) - NAMES_SHOWN} more"
+        reason = f"it waits for a child; open are {shown_names(child.name for child in children)}"
         if status.child_records.held:
             return f"{reason}; {_held_child(status.child_records.first_held)}"
         kinds = dict.fromkeys(Kind(child.namespace, child.task, child.version, child.agent) for child in children)
