@@ -18,9 +18,9 @@ import msgspec
 
 from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK
 from gossamer.crdt.core.hlc import DEFAULT_STAMP, EXPANDED_STAMP
-from gossamer.crdt.core.path import Name
+from gossamer.crdt.core.path import Name, Route
 from gossamer.crdt.core.value import DEPTH_MAX, Value, pack
-from gossamer.crdt.defaults.marks import Keys, mark_of
+from gossamer.crdt.defaults.marks import Keys, mark_of, plain_path
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.types.counter import CounterStore
 from gossamer.crdt.types.elements import names_in
@@ -37,7 +37,7 @@ VOID = None
 class DefaultCopy(msgspec.Struct, array_like=True):
     """The record of one expansion, as stored in a mark."""
 
-    path: tuple[str, ...]
+    path: tuple[str | Name, ...]
     kind: Literal["list", "set", "set-remove-wins", "text", "counter"]
     value: list[Any] | str | int
     runs: list[tuple[int, int]]  # the sequence number and count of elements of each operation that wrote ``value``
@@ -83,7 +83,7 @@ def add_copy(doc: DocumentWriter, path: Keys, kind: str, value: Value) -> None:
     """Add ``value`` at the start of the object at ``path``, and record that copy in a mark."""
     runs = _fill(doc, HANDLES[kind](doc, path), value)
     delete(doc, mark_of(path, "removed"))
-    assign(doc, mark_of(path, "copies"), [list(path), kind, value, runs])
+    assign(doc, mark_of(path, "copies"), [plain_path(path), kind, value, runs])
 
 
 def _fill(doc: DocumentWriter, handle: Any, value: Value) -> list[list[int]]:
@@ -133,6 +133,8 @@ def copies_in(doc: DocumentWriter, mark: RegisterStore) -> list[DefaultCopy]:
     for dot, _, raw in mark.ordered(doc.actors):
         with suppress(msgspec.DecodeError):
             copy = _decode(raw)
+            if tuple in map(type, copy.path):
+                copy.path = Route(copy.path)
             copy.actor = doc.actors.names[dot & INDEX_MASK]
             copy.seq = dot >> INDEX_BITS
             if copy.is_sound:

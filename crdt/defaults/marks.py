@@ -31,7 +31,12 @@ def group_of(path: Keys) -> Keys:
 
 def mark_of(path: Keys, section: Section) -> Keys:
     """Return the path of one mark of the default at ``path``. Its last key is a hash of ``path``."""
-    return (*group_of(path), section, key_for(list(path)))
+    return (*group_of(path), section, key_for(plain_path(path)))
+
+
+def plain_path(path: Keys) -> list[Any]:
+    """Return ``path`` as a value. That of a field in a table's list item has the name of the item as one step."""
+    return [list(step) if type(step) is tuple else step for step in path]
 
 
 def shown_at(doc: DocumentWriter, path: Keys) -> Any:

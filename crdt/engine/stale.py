@@ -23,21 +23,23 @@ class DerivedIndex(Protocol):
 class Stale:
     """The state that is derived from a document, and that its changes make out of date."""
 
-    __slots__ = ("accepted_times", "defaults", "indexes", "warned_tables")
+    __slots__ = ("accepted_times", "defaults", "indexes", "item_defaults", "warned_tables")
 
     def __init__(self) -> None:
         self.indexes: dict[str, dict[Any, DerivedIndex]] = {}  # table indexes, by key and model
         self.accepted_times: dict[tuple[str, str], Any] = {}  # by table and field; see ``tables.zones``
         self.defaults: dict[tuple[str, str], None] = {}  # the groups of marks to reconcile, by their first two keys
+        self.item_defaults: dict[str, set[Any]] = {}  # by table; see ``tables.item_marks``
         self.warned_tables: set[str] = set()  # the keys of those that have logged a replaced list item
 
     def __reduce__(self) -> tuple[Any, ...]:
         """A copy of a document builds its own indexes, since their databases cannot be copied."""
-        return Stale, (), (None, {"defaults": self.defaults})
+        return Stale, (), (None, {"defaults": self.defaults, "item_defaults": self.item_defaults})
 
     def follow(self, former: Stale, doc: Any, former_doc: Any) -> None:
         """Take over the indexes of ``former_doc``, which ``doc``, the owner of this object, has replaced."""
         self.indexes = former.indexes
+        self.item_defaults = former.item_defaults
         self.warned_tables = former.warned_tables
         for index in self.all_indexes():
             index.follow(doc, former_doc)

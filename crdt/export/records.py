@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from itertools import groupby
 from typing import Any, Literal, NamedTuple
 
 import msgspec
 
 from gossamer.crdt.core.errors import ChangeTooLarge, InvalidValue
-from gossamer.crdt.core.marks import RECORDS, TABLE_MARKS, key_for
+from gossamer.crdt.core.marks import PARTS, RECORDS, TABLE_MARKS, key_for
+from gossamer.crdt.core.path import Name
 from gossamer.crdt.defaults.marks import Keys, shown_at
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.export.content import NIL, Content, content_of, fingerprint
 from gossamer.crdt.export.writes import delete_key, finish, write_key
-from gossamer.crdt.tables.reading import ABSENT, CHANGED, PARTS, Kind, StoredRecord
+from gossamer.crdt.tables.item_marks import Fields, ItemMarks
+from gossamer.crdt.tables.reading import ABSENT, CHANGED, Kind, StoredRecord
 from gossamer.crdt.tables.trash import deletion_of, has_trash, trash_records, undelete_record
 from gossamer.crdt.tables.writing import created_part, remove_remnants
 from gossamer.crdt.types.map import MapStore, delete
@@ -20,11 +24,21 @@ from gossamer.crdt.types.objects import Map
 from gossamer.crdt.types.register import RegisterStore, assign, is_weak
 
 
+class ItemRun(NamedTuple):
+    """The items from ``start`` to before ``end`` of the list at ``path`` have these ``fields``, even if empty."""
+
+    path: tuple[str, ...]
+    start: int
+    end: int
+    fields: tuple[tuple[str, ...], ...]
+
+
 class Marks(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     """The metadata of a record. ``state`` is None for a default, and for a record written through a plain map."""
 
     state: Literal["created", "deleted"] | None = None
     parts: tuple[tuple[tuple[str, ...], Kind], ...] = ()
+    items: tuple[ItemRun, ...] = ()
 
 
 UNMARKED = Marks()
@@ -56,7 +70,7 @@ def read_record(doc: DocumentWriter, key: str, id: str) -> ExportedRecord:
         if stored.value is ABSENT and not writes:  # it has expired, whatever a concurrent fill has left
             return NO_RECORD
         parts: list[Any] = sorted((path, kind) for path, kind in stored.parts.items() if kind is not None)
-        marks = Marks("created" if stored.creations else None, tuple(parts))
+        marks = Marks("created" if stored.creations else None, tuple(parts), tuple(_item_runs(stored)))
         if type(store) is MapStore:
             fields = _fields(stored, store, ())
             return ExportedRecord(None if fields.is_empty else fields, marks)
@@ -65,6 +79,17 @@ def read_record(doc: DocumentWriter, key: str, id: str) -> ExportedRecord:
     elif deletion_of(doc, key, id) is not None:
         store = None  # other readers of the file would take the trash for live records
     return ExportedRecord(None if store is None else content_of(store, doc.actors), marks)
+
+
+def _item_runs(stored: StoredRecord) -> Iterator[ItemRun]:
+    marks = ItemMarks(stored.doc, *stored.path)
+    for path, names in sorted(stored.item_names.items()):
+        start = 0
+        for fields, run in groupby(marks.fields(path, name) for name in names):
+            end = start + len(list(run))
+            if fields is not None:
+                yield ItemRun(path, start, end, tuple(sorted(fields)))
+            start = end
 
 
 def _fields(stored: StoredRecord, store: MapStore, above: Keys) -> Content:
@@ -115,6 +140,7 @@ def _write(doc: DocumentWriter, key: str, id: str, current: ExportedRecord, want
         finish(write_key(table, id, wanted.content))
         _mark_changed(doc, key, id, current, wanted)
         _mark_parts(doc, key, id, current.marks, wanted.marks)
+        _mark_items(doc, key, id, current.marks, wanted.marks)
         edited = read_record(doc, key, id)
         if edited.marks == wanted.marks and fingerprint(edited.content) == fingerprint(wanted.content):
             return
@@ -134,6 +160,19 @@ def _write(doc: DocumentWriter, key: str, id: str, current: ExportedRecord, want
     else:
         delete(doc, mark)
         _mark_parts(doc, key, id, UNMARKED, wanted.marks)
+    _mark_items(doc, key, id, UNMARKED, wanted.marks)
+
+
+def _mark_items(doc: DocumentWriter, key: str, id: str, current: Marks, wanted: Marks) -> None:
+    if not current.items and not wanted.items:
+        return
+    marks = ItemMarks(doc, key, id)
+    for path, names in StoredRecord(doc, key, id).item_names.items():
+        fields: dict[Name, Fields | None] = dict.fromkeys(names)
+        for run in wanted.items:
+            if run.path == path:
+                fields |= dict.fromkeys(names[run.start : run.end], frozenset(run.fields))
+        marks.assign(path, fields)
 
 
 def _mark_changed(doc: DocumentWriter, key: str, id: str, current: ExportedRecord, wanted: ExportedRecord) -> None:

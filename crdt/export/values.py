@@ -43,7 +43,13 @@ def decode_marks(node: Any) -> Marks:
     marks = convert(node, Marks)
     for path, _ in marks.parts:
         check_path(path)
-    return Marks(marks.state, tuple(sorted(marks.parts)))
+    for run in marks.items:
+        for path in (run.path, *run.fields):
+            check_path(path)
+        pack([list(field) for field in run.fields])  # they have to fit one mark
+        if not 0 <= run.start < run.end:
+            raise InvalidValue(f"the range of items from {run.start} to {run.end} is not valid")
+    return Marks(marks.state, tuple(sorted(marks.parts)), tuple(sorted(marks.items)))
 
 
 def check_path(path: tuple[str, ...]) -> None:

@@ -20,6 +20,7 @@ from gossamer.crdt.core.value import Value, canonical
 from gossamer.crdt.defaults.marks import Keys
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.sequence.nested import ListStore
+from gossamer.crdt.tables.item_marks import LACKS, gain_field
 from gossamer.crdt.tables.matching import Matches, field_of, match_by, match_items, without_renamed
 from gossamer.crdt.tables.merging import merged_value, rebased_list
 from gossamer.crdt.tables.model import Sources
@@ -184,7 +185,7 @@ def _edit_item(item: Map, shape: Shape, old: dict[str, Value], new: dict[str, Va
         if key not in new:
             item.delete(key)
     for key, value in new.items():
-        if key in old and is_same(old[key], value):
+        if (key in old and is_same(old[key], value)) or (key == LACKS and shape.fields):
             continue
         kind = shape.at(key).kind_for(value)
         store = item._shown(key)
@@ -205,6 +206,8 @@ def _edit_item(item: Map, shape: Shape, old: dict[str, Value], new: dict[str, Va
             else:
                 is_new = is_converted or shape.at(key).kind_for(old.get(key)) != kind
                 shown = current.get(key) if type(current) is dict and not is_new else None
+                if key in old and key in shape.fields:
+                    gain_field(cast("DocumentWriter", item._doc), item._at(key), shape.at(key), old[key])
                 edit_object(item._open(kind, key), shape.at(key), EMPTY[kind] if is_new else old[key], value, shown)
         except InvalidValue as wrong:
             wrong.below(key)

@@ -16,13 +16,13 @@ from itertools import filterfalse
 from gossamer.crdt.core.blocks import LIVE, NOTABLE, position_of
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.hlc import LOGICAL_BITS
-from gossamer.crdt.core.marks import RECORDS, TABLE_MARKS
+from gossamer.crdt.core.marks import PARTS, RECORDS, TABLE_MARKS
 from gossamer.crdt.core.paged import Paged
 from gossamer.crdt.core.value import KEY_BYTES_MAX, check_key
 from gossamer.crdt.defaults.marks import group_of, shown_at
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.tables.flat import delete_rows, plain_record
-from gossamer.crdt.tables.reading import ABSENT, CHANGED, PARTS, maps_of
+from gossamer.crdt.tables.reading import ABSENT, CHANGED, maps_of
 from gossamer.crdt.tables.writing import delete_record, remove_remnants, write_together
 from gossamer.crdt.types.map import MapStore, delete
 

@@ -19,7 +19,7 @@ from gossamer.crdt.core.blocks import EMPTY, NULL, Block, index_at, mentions_any
 from gossamer.crdt.core.causal import Op
 from gossamer.crdt.core.clock import INDEX_BITS
 from gossamer.crdt.core.hlc import WEAK_STAMPS
-from gossamer.crdt.core.marks import DEFAULT_MARKS, RECORDS, TABLE_MARKS, is_reserved
+from gossamer.crdt.core.marks import DEFAULT_MARKS, PARTS, RECORDS, TABLE_MARKS, is_reserved
 from gossamer.crdt.core.paged import END, FEW_KEYS, Paged
 from gossamer.crdt.core.path import SHORT_KEY
 from gossamer.crdt.core.rows import (
@@ -36,7 +36,7 @@ from gossamer.crdt.core.value import Value, are_plain, unpack
 from gossamer.crdt.engine.creations import NO_PARTS, RECORDS_MAX, Creations, PackedCreations
 from gossamer.crdt.engine.paging import page_if_large
 from gossamer.crdt.engine.writer import NAMES_UNCHECKED, DocumentWriter
-from gossamer.crdt.tables.reading import ABSENT, PARTS, SHAPES_CACHED, StoredRecord, created_parts, maps_of
+from gossamer.crdt.tables.reading import ABSENT, SHAPES_CACHED, StoredRecord, created_parts, maps_of
 from gossamer.crdt.tables.shape import REGISTER, Shape
 from gossamer.crdt.types.map import Delete, MapStore
 from gossamer.crdt.types.register import RegisterStore, Write

@@ -38,6 +38,7 @@ from gossamer.crdt.tables.cells import HASHED
 from gossamer.crdt.tables.change_log import ChangeLog
 from gossamer.crdt.tables.flat import plain_record, plain_records, search_blocks, stored_ids
 from gossamer.crdt.tables.index_backlog import Backlog, Positions
+from gossamer.crdt.tables.item_marks import watch_defaults
 from gossamer.crdt.tables.mirror import Mirror
 from gossamer.crdt.tables.model import Model, PlainModel
 from gossamer.crdt.tables.query import ALL, Query
@@ -711,6 +712,7 @@ class Index:
 
 def index_of(doc: DocumentWriter, key: str, model: PlainModel) -> Index:
     """Return the index for a table and model. The document keeps it, so that opening a table again is cheap."""
+    watch_defaults(doc, key, model.shape.item_defaults)
     indexes: dict[Any, Any] = doc.stale.indexes.setdefault(key, {})
     index: Index | None = indexes.get(model)
     if index is not None and len(indexes) == 1:

@@ -4,7 +4,8 @@ Each record is read back before it is written. So a table rejects a record that 
 
 A model is the class of the records. A ``Form`` describes a type annotation (``typed.forms``), and a ``Shape`` the
 shared type that stores it. An item is a model or dict inside a list. An empty list, set, text or map in an item is
-not stored, and neither is a counter at 0, so reading adds those fields back.
+not stored, and neither is a counter at 0, so reading adds those fields back. One that the item is known to
+lack (``item_marks``) gets its default instead.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ import msgspec
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.sizes import STORED_BYTES_MAX, WRITE_BYTES_MAX, Oversized
 from gossamer.crdt.core.value import Value, check_key, pack_unchecked
+from gossamer.crdt.tables.item_marks import Fields, fields_below, split_lacking
 from gossamer.crdt.tables.query import Query, Range, require_one_kind, zero_of
 from gossamer.crdt.tables.shape import REGISTER, Shape, ShapeBuilder, fields_by_key, without_none
 from gossamer.crdt.tables.unstable_defaults import UnstableDefaults
@@ -380,7 +382,7 @@ def _is_open_range(wanted: Any) -> bool:
     return type(wanted) is Range and wanted.low is None and wanted.high is None
 
 
-def known_fields(shape: Shape, plain: Value, is_in_item: bool = False) -> Value:
+def known_fields(shape: Shape, plain: Value, is_in_item: bool = False, lacking: Fields = frozenset()) -> Value:
     """``plain`` without the fields that the shape lacks, and with the empty fields of items."""
     kind = shape.kind_for(plain)
     if kind == "list":
@@ -388,9 +390,13 @@ def known_fields(shape: Shape, plain: Value, is_in_item: bool = False) -> Value:
     if kind != "map":
         return plain
     if is_in_item:
-        plain = {key: type(EMPTY[field.kind])() for key, field in shape.fields.items() if field.kind in EMPTY} | plain
+        plain, listed = split_lacking(plain)
+        lacking |= listed
+        newer = {key for key in shape.defaulted if (key,) in lacking}
+        kinds = {key: field.kind for key, field in shape.fields.items() if key not in newer}
+        plain = {key: type(EMPTY[kind])() for key, kind in kinds.items() if kind in EMPTY} | plain
     return {
-        key: known_fields(shape.at(key), entry, is_in_item)
+        key: known_fields(shape.at(key), entry, is_in_item, lacking and fields_below(lacking, key))
         for key, entry in plain.items()
         if key in shape.fields or not shape.fields
     }
@@ -442,11 +448,11 @@ def _forbids_unknown(form: Form) -> bool:
     return bool(form.config("forbid_unknown_fields") or getattr(form.cls, "model_config", {}).get("extra") == "forbid")
 
 
-def _fitted(form: Form, shape: Shape, plain: Value, is_in_item: bool = False) -> Value:
+def _fitted(form: Form, shape: Shape, plain: Value, is_in_item: bool = False, lacking: Fields = frozenset()) -> Value:
     """Adapt a stored value so that the model accepts it.
 
     Keys become integers again where the model has those, and items get their empty fields back. Unknown fields are left
-    out if the model forbids them.
+    out if the model forbids them. ``lacking`` has the paths below ``plain`` that are newer than its item.
     """
     form = without_none(form)
     if type(plain) is list and form.kind == "list":
@@ -459,11 +465,18 @@ def _fitted(form: Form, shape: Shape, plain: Value, is_in_item: bool = False) ->
         return dict(zip(keys, entries, strict=True))
     fields = fields_by_key(form)
     if is_in_item:
+        plain, listed = split_lacking(plain)
+        lacking |= listed
         stored = {fields[key].key for key in plain if key in fields}
-        kinds = {field.key: shape.at(field.key).kind for field in form.fields if field.key not in stored}
+        # A field with aliases is newer than the item only if the item lacks it under each of its keys.
+        known = {field.key for key, field in fields.items() if key not in shape.defaulted or (key,) not in lacking}
+        emptied = known - stored
+        kinds = {field.key: shape.at(field.key).kind for field in form.fields if field.key in emptied}
         plain = plain | {key: type(EMPTY[kind])() for key, kind in kinds.items() if kind in EMPTY}
     return {
-        key: _fitted(fields[key].form, shape.at(key), entry, is_in_item) if key in fields else entry
+        key: _fitted(fields[key].form, shape.at(key), entry, is_in_item, lacking and fields_below(lacking, key))
+        if key in fields
+        else entry
         for key, entry in plain.items()
         if key in fields or not _forbids_unknown(form)  # else a later version of the model has written it
     }

@@ -22,7 +22,6 @@ import msgspec
 
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.value import Value
-from gossamer.crdt.tables.item_defaults import Path, item_defaults
 from gossamer.crdt.tables.model import Model, stored_form
 from gossamer.crdt.tables.shape import Shape, is_marker
 from gossamer.crdt.typed.fields import (
@@ -62,6 +61,7 @@ class ShapeOutline(msgspec.Struct, frozen=True, omit_defaults=True):
     identity: str = "id"
     declared_kind: Literal["map", "list", "set"] | None = None  # if it differs from ``kind``
     item: int | None = None
+    defaulted: tuple[str, ...] = ()
 
 
 class FieldOutline(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -95,13 +95,12 @@ class TypeOutline(msgspec.Struct, frozen=True, omit_defaults=True):
         return self.kind == "choice" or self.kind in LEAVES
 
 
-class Outline(msgspec.Struct, frozen=True, omit_defaults=True):
+class Outline(msgspec.Struct, frozen=True):
     """A model's schema. ``shapes[0]`` is the record. If ``is_complete``, fitting ``type`` implies fitting the model."""
 
     shapes: tuple[ShapeOutline, ...]
     type: TypeOutline
     is_complete: bool
-    item_defaults: tuple[Path, ...] = ()
 
     def encode(self) -> bytes:
         return msgspec.msgpack.encode(self)
@@ -112,8 +111,7 @@ def outline_of(model: Model) -> Outline:
     """Return the schema of ``model``, for a node that lacks its class."""
     writer = _TypeWriter()
     described = writer.describe(model.root, (), ())
-    defaults = tuple(item_defaults(model.root, model.shape))
-    return Outline(shape_outlines(model.shape, is_declared=True), described, writer.is_complete, defaults)
+    return Outline(shape_outlines(model.shape, is_declared=True), described, writer.is_complete)
 
 
 def has_all_defaults(outline: TypeOutline) -> bool:
@@ -149,6 +147,7 @@ def shape_outlines(root: Shape, *, is_declared: bool = False) -> tuple[ShapeOutl
             shape.identity,
             shape.declared_kind if is_declared and shape.declared_kind != shape.kind else None,  # type: ignore[arg-type]
             shapes.index(shape.item) if is_declared and shape.item is not None else None,
+            tuple(sorted(shape.defaulted)),
         )
         for shape in shapes
     )

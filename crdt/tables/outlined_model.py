@@ -31,6 +31,7 @@ class OutlinedModel:
         self.outline = outline
         self.shape = _shape_of(outline.shapes)
         _add_classes(self.shape, outline.type)
+        self.shape.item_defaults  # noqa: B018 - raises here for an item that contains itself
         self.columns = {field.name: field for field in outline.type.fields if field.type.is_scalar}
         self.time_keys = tuple(field.key for field in outline.type.fields if field.type.kind in ("datetime", "time"))
         self._type = outline.type
@@ -101,6 +102,7 @@ def _shape_of(outlines: tuple[ShapeOutline, ...]) -> Shape:
         shape.fields = {key: shapes[index] for key, index in outline.fields.items()}
         shape.entries = None if outline.entries is None else shapes[outline.entries]
         shape.identity = outline.identity
+        shape.defaulted = frozenset(outline.defaulted)
         shape.declared_kind = outline.declared_kind or outline.kind
         shape.item = shape.entries if outline.item is None else shapes[outline.item]
     return shapes[0]

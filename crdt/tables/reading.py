@@ -8,6 +8,7 @@ registers in a hidden map:
   Of two concurrent creations, the later one replaces what the earlier one put into a list, a text or a counter.
 - ``parts/ID/…`` has a path and a kind for each part that an edit has added, and None as the kind if one has removed it.
   A removal wins. An entry of a dict that one edit has added and another has removed leaves no mark.
+- ``parts/ID/items`` lists the parts of the items in the record's lists (``item_marks``).
 - ``parts/ID/trash`` has the creations that a tombstone has replaced, if that delete has kept the fields (``trash``).
   They count again once the record is shown.
 - ``changed/ID/FIELD`` records who last edited a field that is not a register (``authors``), or is ``FILLED``. A
@@ -31,13 +32,14 @@ import msgspec
 
 from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from gossamer.crdt.core.hlc import EXPANDED_STAMP, WEAK_STAMPS
-from gossamer.crdt.core.marks import DEFAULT_MARKS, RECORDS, TABLE_MARKS, key_for
+from gossamer.crdt.core.marks import DEFAULT_MARKS, PARTS, RECORDS, TABLE_MARKS, key_for
 from gossamer.crdt.core.path import Name
 from gossamer.crdt.core.value import Value, pack, unpack
 from gossamer.crdt.defaults.copies import excess
 from gossamer.crdt.defaults.marks import Keys, shown_at
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.sequence.nested import REVIVED, ListStore
+from gossamer.crdt.tables.item_marks import ItemMarks
 from gossamer.crdt.types.counter import CounterStore
 from gossamer.crdt.types.elements import names_in
 from gossamer.crdt.types.map import MapStore
@@ -45,7 +47,6 @@ from gossamer.crdt.types.placeholders import EMPTY
 from gossamer.crdt.types.register import RegisterStore, Written, is_weak
 from gossamer.crdt.types.text import TextStore
 
-PARTS = "parts"
 CHANGED = "changed"
 FILLED = "filled"
 TRASH = "trash"
@@ -202,6 +203,8 @@ class StoredRecord:
                 fields[key] = self.without_remnants(shown, path, shown.value(self.doc.actors))
                 if type(shown) is ListStore and shown.objects is not None:
                     self.item_names[path] = self.without_remnants(shown, path, names_in(shown))
+                    if self.path[0] in self.doc.stale.item_defaults:
+                        ItemMarks(self.doc, *self.path).complete(path, self.item_names[path], fields[key])
         return fields
 
     def without_remnants(self, store: Any, path: Keys, content: Any) -> Any:

@@ -6,19 +6,19 @@ chooses a counter or a text instead, as in ``Annotated[int, Counter]``. A ``Form
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from datetime import datetime, time
 from decimal import Decimal
 from enum import Enum, auto
 from functools import cached_property
 from types import NoneType
-from typing import Annotated, Any, get_args, get_origin
+from typing import Annotated, Any, TypeAlias, get_args, get_origin
 
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.sizes import WRITE_BYTES_MAX
 from gossamer.crdt.core.value import Value
 from gossamer.crdt.engine.packing import UNPACKED_MAX
-from gossamer.crdt.typed.fields import keys_of, model_fields
+from gossamer.crdt.typed.fields import declared_defaults, empty_defaults, factories_of, keys_of, model_fields
 from gossamer.crdt.typed.forms import Field, Form
 from gossamer.crdt.typed.hints import Unresolved, type_name
 from gossamer.crdt.types.counter import Counter
@@ -29,6 +29,9 @@ from gossamer.crdt.types.text import Text
 SPELLED_TYPES = (Decimal, float, datetime, time)  # see ``Shape.cls``
 ITEM_BYTES_MIN = 3  # of an item of a list, with its header
 WRITTEN_BYTES_MIN = 13  # of the operation that writes a register in a record, with its path
+
+# The key of a list, or None for the entry of a dict, and the path of a field in its items.
+ItemDefault: TypeAlias = tuple[str | None, tuple[str, ...]]
 
 
 class Shape:
@@ -45,6 +48,8 @@ class Shape:
         # The class of a register whose equal values can be stored differently, such as the decimals 3.4 and 3.40.
         self.cls: type | None = None
         self.is_frozen = False  # if so, a program changes an item by replacing it with another object
+        # In an item, the fields that are not stored while they are empty, and whose default may not be empty.
+        self.defaulted: frozenset[str] = frozenset()
 
     @cached_property
     def is_nested(self) -> bool:
@@ -73,6 +78,29 @@ class Shape:
             return ITEM_BYTES_MIN + WRITTEN_BYTES_MIN * any(field.kind == "register" for field in fields)
         return WRITTEN_BYTES_MIN if self.kind == "map" and self.entries is not None else 0
 
+    @cached_property
+    def part_paths(self) -> frozenset[tuple[str, ...]]:
+        """For a model in a list, the paths of its maps, lists, sets, texts and counters."""
+        parts = {key: field for key, field in self.fields.items() if field.kind in EMPTY}
+        return frozenset((key, *inner) for key, part in parts.items() for inner in ((), *part.part_paths))
+
+    @cached_property
+    def item_defaults(self) -> frozenset[ItemDefault]:
+        """For a record, the ``defaulted`` fields of its items, and the parts inside those."""
+        found = set()
+        shapes = [self]
+        for shape in shapes:
+            children: dict[str | None, Shape | None] = {None: shape.entries}
+            children.update(shape.fields.items())
+            for key, child in children.items():
+                if child is None:
+                    continue
+                if child.kind == "list" and child.entries is not None:
+                    found.update({(key, path) for path in _defaulted_paths(child.entries)})
+                elif child.kind == "map" and child not in shapes:
+                    shapes.append(child)
+        return frozenset(found)
+
     def at(self, key: str) -> Shape:
         return self.fields.get(key) or self.entries or REGISTER
 
@@ -82,6 +110,14 @@ class Shape:
 
 
 REGISTER = Shape()
+
+
+def _defaulted_paths(item: Shape) -> Iterator[tuple[str, ...]]:
+    for key, field in item.fields.items():
+        if key in item.defaulted:
+            yield from ((key, *inner) for inner in ((), *field.part_paths))
+        elif field.kind == "map":
+            yield from ((key, *inner) for inner in _defaulted_paths(field))
 
 
 class _Inside(Enum):
@@ -149,6 +185,19 @@ class ShapeBuilder:
             except InvalidValue as wrong:
                 wrong.below(key)
                 raise
+            if inside is _Inside.ITEM and shape.fields[key].kind in EMPTY and _has_own_default(form.cls, field):
+                shape.defaulted |= {key}
+
+
+def _has_own_default(cls: Any, field: Field) -> bool:
+    """Whether the default may differ from an empty collection, or from a nested model with its own defaults."""
+    if field.is_required or not field.name or field.name in empty_defaults(cls):
+        return False
+    factory = factories_of(cls).get(field.name)
+    if factory is not None:
+        return factory is not field.form.cls
+    constants = {name: declared.default for name, declared in model_fields(cls).items()} or declared_defaults(cls)
+    return bool(field.form.fields or constants.get(field.name))
 
 
 def fields_by_key(form: Form) -> dict[str, Field]:

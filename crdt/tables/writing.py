@@ -16,20 +16,23 @@ from typing import Any
 
 from gossamer.crdt.core.errors import ChangeTooLarge, InvalidValue
 from gossamer.crdt.core.hlc import EXPANDED_STAMP
-from gossamer.crdt.core.marks import RECORDS, TABLE_MARKS, key_for
-from gossamer.crdt.core.path import Route, Step, as_wire, below
+from gossamer.crdt.core.marks import PARTS, RECORDS, TABLE_MARKS, key_for
+from gossamer.crdt.core.path import Name, Route, Step, as_wire, below
 from gossamer.crdt.core.value import Value
 from gossamer.crdt.defaults.marks import Keys, group_of, mark_of, shown_at
 from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.sequence.nested import ListStore
 from gossamer.crdt.tables.edits import EditOrigin, ListAsRead, edit_list, edit_object, is_equal, is_same
+from gossamer.crdt.tables.item_marks import Fields, ItemMarks, split_lacking
 from gossamer.crdt.tables.purging import purge_fields
-from gossamer.crdt.tables.reading import ABSENT, CHANGED, PARTS, StoredRecord
+from gossamer.crdt.tables.reading import ABSENT, CHANGED, StoredRecord
 from gossamer.crdt.tables.shape import REGISTER, Shape
 from gossamer.crdt.tables.spelling import is_respelled, respell
 from gossamer.crdt.tables.unfit import report_replaced_item
 from gossamer.crdt.types.counter import Counter
-from gossamer.crdt.types.elements import remove_at
+from gossamer.crdt.types.elements import names_in, remove_at
 from gossamer.crdt.types.handle import HANDLES
+from gossamer.crdt.types.list import List
 from gossamer.crdt.types.map import MapStore, delete
 from gossamer.crdt.types.objects import Map
 from gossamer.crdt.types.placeholders import EMPTY
@@ -95,8 +98,12 @@ class RecordWriter:
         self._stored = stored
         self._shape = shape
         self._marked: dict[Keys, str | None] = {}  # the parts that this change adds or removes
+        self._items = ItemMarks(stored.doc, *stored.path)
+        self._is_as_stored = False
 
-    def create(self, value: dict[str, Value]) -> None:
+    def create(self, value: dict[str, Value], is_as_stored: bool = False) -> None:
+        """``is_as_stored``: ``value`` was read without a model, so its items leave out their empty fields."""
+        self._is_as_stored = is_as_stored
         key, id = self._stored.path
         self._stored.parts.clear()
         with self._together():
@@ -213,10 +220,36 @@ class RecordWriter:
             self._mark(path, kind)  # a part of a default has no mark yet
         if kind == "map":
             self._edit_map(path, shape, old, new, now)
+        elif kind == "list" and shape.entries is not None and shape.entries.fields:
+            self._edit_items(handle, path, shape, old, new)
         elif kind == "list":
             edit_list(handle, shape, old, new, self._list_as_read(path, shape, old))
         else:
             edit_object(handle, shape, old, new)
+
+    def _edit_items(self, handle: List, path: Keys, shape: Shape, old: list[Value], new: list[Value]) -> None:
+        """Edit a list of models, and keep the marks of its items up to date."""
+        item = shape.entries or REGISTER
+        before = self._names_in(handle)
+        edit_list(handle, shape, old, new, self._list_as_read(path, shape, old))
+        after = self._names_in(handle)
+        self._items.forget(path, before, after)
+        added: dict[Name, Fields | None]
+        if self._is_as_stored:
+            added = {name: self._stored_fields(path, item, value) for name, value in zip(after, new, strict=True)}
+        else:
+            existing = set(before)
+            added = {name: item.part_paths for name in after if name not in existing}
+        self._items.assign(path, added)
+
+    def _names_in(self, handle: List) -> list[Name]:
+        store = self._doc.find(handle._path, ListStore)
+        return [] if store is None else names_in(store)
+
+    def _stored_fields(self, path: Keys, item: Shape, value: Value) -> Fields | None:
+        """The fields of an item that was read without a model. It may have emptied any that it is not known to lack."""
+        _, lacking = split_lacking(value) if type(value) is dict else (value, frozenset())
+        return (item.part_paths | self._items.defaults(path)) - lacking if lacking else None
 
     def _list_as_read(self, path: Keys, shape: Shape, default: list[Value]) -> ListAsRead:
         # Plain values have no names by which an edit could find them, so it matches them as a save does.
@@ -277,6 +310,9 @@ class RecordWriter:
         for part in sorted({*parts, path} if can_return else parts):
             self._mark(part, None)
             delete(self._doc, mark_of((*self._stored.path, *part), "copies"))
+        for inner, names in self._stored.item_names.items():
+            if inner[: len(path)] == path:
+                self._items.forget(inner, names, ())
         delete(self._doc, place)
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -13,8 +13,10 @@ from gossamer.crdt import Document, InvalidValue
 from gossamer.crdt.core.value import Value
 from gossamer.crdt.export.capture import estimate_entries
 from gossamer.crdt.tables.flat import plain_records
+from gossamer.crdt.tables.item_marks import watch_defaults
 from gossamer.crdt.tables.outlined_model import OutlinedModel, outlined_model
 from gossamer.crdt.tables.reading import ABSENT, ids_in
+from gossamer.crdt.tables.shape import ItemDefault
 from gossamer.crdt.tables.sql_tables import TableModel
 from gossamer.mesh.control.errors import ControlError
 from gossamer.mesh.control.sql_answer import SqlAnswer
@@ -24,9 +26,12 @@ from gossamer.mesh.core.stopped_node import StoredSpace
 from gossamer.mesh.core.stopped_sql import read_models, run_statement
 
 
-def export_items(doc: Document, space: str, table: str, *, list_fields: bool) -> Iterator[Any]:
+def export_items(
+    doc: Document, space: str, table: str, *, list_fields: bool, item_defaults: Collection[ItemDefault]
+) -> Iterator[Any]:
     """Yield the items of the request ``ExportTable``. Raises ``NotSo``."""
     require_table(doc, space, table)
+    watch_defaults(doc, table, item_defaults)
     fields: set[str] = set()
     if list_fields:
         for batch in _batches(doc, table):

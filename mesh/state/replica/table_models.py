@@ -7,10 +7,8 @@ from contextlib import suppress
 import msgspec
 
 from gossamer.crdt.core.errors import InvalidValue
-from gossamer.crdt.engine.writer import DocumentWriter
-from gossamer.crdt.tables.item_defaults import refuse_added_defaults
 from gossamer.crdt.tables.model import Model
-from gossamer.crdt.tables.outline import Outline, outline_of
+from gossamer.crdt.tables.outline import outline_of
 from gossamer.crdt.tables.outlined_model import outlined_model
 from gossamer.crdt.tables.sql_tables import TableModel
 from gossamer.mesh.base.callbacks import log
@@ -49,16 +47,6 @@ class TableModels:
         if self._files is not None and self._timer is None and not self._env.elsewhere():
             self._timer = self._env.call_at(max(self._env.mono(), self._saved_ns + SAVE_EVERY_NS), self.save)
         return True
-
-    def check(self, doc: DocumentWriter, key: str, outline: Outline) -> None:
-        """Raise ``InvalidValue`` if the table's records cannot follow from its latest model to this one."""
-        if not outline.item_defaults:
-            return
-        former = self._given.get(key)
-        if former is None and key in self._read():
-            former = _models_of({key: self._read()[key]}).get(key)
-        if former is not None:
-            refuse_added_defaults(doc, key, former.model.shape, outline.item_defaults)
 
     def defaults(self) -> dict[str, TableModel]:
         """Return a model for each known table. The program's own comes first, then the latest outline."""

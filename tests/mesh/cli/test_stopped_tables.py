@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 from pathlib import Path
 
@@ -9,6 +10,7 @@ import pytest
 
 from gossamer import ControlSocket, Node, create_backup, restore_backup
 from gossamer.mesh.control.connection import is_running
+from tests.crdt.test_item_defaults import Line, OldLine, OldOrder, Order
 from tests.mesh.cli.test_commands import gossamer
 from tests.mesh.cli.test_exports import LOCAL
 from tests.mesh.cli.test_sql import Capture, Item, Sale, folder  # noqa: F401 - a fixture
@@ -96,3 +98,17 @@ async def test_a_node_is_not_taken_for_a_stopped_one_right_after_its_start() -> 
         async with node:
             assert is_running(Path("data"))
         assert not is_running(Path("data"))
+
+
+async def test_an_export_has_the_default_of_a_field_that_is_newer_than_an_item(capsys: Capture) -> None:
+    async def exported_tags() -> list[list[str]]:
+        capsys.readouterr()
+        assert await gossamer("table", "export", "orders", "--json", "--model", f"{Order.__module__}:Order") == 0
+        return [line["tags"] for line in json.loads(capsys.readouterr().out)["lines"]]
+
+    async with Node("app", data="data", extensions=[ControlSocket], **LOCAL) as node:
+        node.table("orders", Order)["o"] = Order([Line("tea", tags=[])])
+        with node.table("orders", OldOrder).edit("o") as order:
+            order.lines.append(OldLine("jam"))
+        assert await exported_tags() == [[], ["new"]]
+    assert await exported_tags() == [[], ["new"]]

@@ -71,9 +71,6 @@ class DocumentMember:
     def _name_of(self, actor):
         return actor
 
-    def _check_model(self, key, outline):
-        pass
-
     def _remember_model(self, key, model, index):
         pass
 

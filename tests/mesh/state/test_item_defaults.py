@@ -1,4 +1,4 @@
-"""A field that a model adds to its list items shows its default in the existing ones, or the model is refused."""
+"""A field that a model adds to its list items shows its default in the existing ones."""
 
 from dataclasses import dataclass, field, make_dataclass
 from typing import Annotated
@@ -8,9 +8,7 @@ import pydantic
 import pytest
 
 from gossamer import Client, ControlSocket, Node
-from gossamer.crdt import Counter, InvalidValue, Text
-
-REFUSAL = r"table 'orders' would show the new field lines\[\]\.extra.* as empty"
+from gossamer.crdt import Counter, Text
 
 
 @dataclass
@@ -53,8 +51,6 @@ SHOWN = [
     (tuple[str, ...], lambda: ("new",)),
     (int, lambda: 5),
     (Notes, Notes),
-]
-REFUSED = [
     (list[str], lambda: ["new"]),
     (set[str], lambda: {"new"}),
     (dict[str, int], lambda: {"new": 1}),
@@ -91,31 +87,45 @@ def test_an_existing_item_shows_the_default(space, define, kind, make):
 
 
 @pytest.mark.parametrize("define", [as_dataclass, as_struct, as_model])
-@pytest.mark.parametrize(("kind", "make"), REFUSED)
-def test_a_default_that_it_would_not_show_is_refused(space, define, kind, make):
-    line = define(kind, make)
-    order = pydantic.create_model("Order", lines=(list[line], ...)) if define is as_model else order_of(line)
-    for _ in range(2):
-        with pytest.raises(InvalidValue, match=REFUSAL):
-            space.table("orders", order)
-    assert space.table("orders", OldOrder)["o1"] == OldOrder([OldLine("tea")])
-
-
-def test_a_table_without_items_takes_it(space):
-    space.table("orders", OldOrder)["o1"] = OldOrder([])
-    orders = space.table("orders", TaggedOrder)
-    orders["o2"] = TaggedOrder([Tagged("tea")])
-    assert orders["o2"].lines[0].extra == ["new"]
-
-
-def test_a_deploy_is_refused_in_a_node_and_in_a_client(tmp_path):
+def test_a_client_tells_an_older_item_from_an_emptied_one(tmp_path, define):
+    line = define(list[str], lambda: ["new"])
+    model = pydantic.create_model("Order", lines=(list[line], ...)) if define is as_model else order_of(line)
     with node_in(tmp_path) as node:
-        node.table("orders", OldOrder)["o1"] = OldOrder([OldLine("tea")])
-    with node_in(tmp_path) as node, Client(data=tmp_path) as client:
-        with pytest.raises(InvalidValue, match=REFUSAL):
-            node.table("orders", TaggedOrder)
-        with pytest.raises(InvalidValue, match=REFUSAL):
-            client.table("orders", TaggedOrder).get("o1")
+        node.table("orders", OldOrder)["o1"] = OldOrder([OldLine("tea"), OldLine("jam"), OldLine("oil")])
+    with node_in(tmp_path), Client(data=tmp_path) as client:
+        orders = client.table("orders", model)
+        assert [line.extra for line in orders["o1"].lines] == [["new"]] * 3
+        with orders.edit("o1") as order:
+            order.lines[0].extra.clear()
+            order.lines[1].extra.append("hot")
+        (selected,) = orders.select().values()
+        assert [line.extra for line in selected.lines] == [[], ["new", "hot"], ["new"]]
+
+
+def test_sql_tells_an_older_item_from_an_emptied_one(space):
+    with space.table("orders", TaggedOrder).edit("o1") as order:
+        order.lines.append(Tagged("jam", []))
+    statement = "select json_extract(lines, '$[0].extra'), json_extract(lines, '$[1].extra') from orders"
+    assert [tuple(row.values()) for row in space.sql(statement)] == [('["new"]', "[]")]
+
+
+def test_a_watch_reports_that_a_default_was_emptied(space):
+    orders = space.table("orders", TaggedOrder)
+    watch = orders.watch()
+    orders["o1"] = TaggedOrder([Tagged("tea", [])])
+    (change,) = watch.take_all()
+    assert (change.old.lines[0].extra, change.new.lines[0].extra) == (["new"], [])
+
+
+def test_the_revert_of_a_delete_keeps_both_apart(space):
+    orders = space.table("orders", TaggedOrder)
+    orders["o1"] = TaggedOrder([Tagged("tea"), Tagged("jam", [])])
+    older = space.table("orders", OldOrder)
+    watch = older.watch()
+    del older["o1"]
+    (change,) = watch.take_all()
+    older.revert(change)
+    assert [line.extra for line in orders["o1"].lines] == [["new"], []]
 
 
 def test_an_emptied_field_stays_empty_after_a_restart(tmp_path):

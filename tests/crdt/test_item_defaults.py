@@ -1,0 +1,214 @@
+"""An item of a list shows the default of a field that is newer than it, and a field that was emptied stays empty."""
+
+from copy import deepcopy
+from dataclasses import asdict, dataclass, field
+from random import Random
+from typing import Annotated
+
+import pytest
+
+from gossamer.crdt import Counter, Document, Text
+
+
+@dataclass
+class Stock:
+    shelf: str = "top"
+    left: Annotated[int, Counter] = 3
+    bins: list[int] = field(default_factory=list)
+
+
+@dataclass
+class OldLine:
+    id: str
+    price: int = 0
+
+
+@dataclass
+class Line(OldLine):
+    tags: list[str] = field(default_factory=lambda: ["new"])
+    sizes: set[str] = field(default_factory=lambda: {"m"})
+    extras: dict[str, int] = field(default_factory=lambda: {"bag": 1})
+    count: Annotated[int, Counter] = 5
+    note: Annotated[str, Text] = "todo"
+    stock: Stock = field(default_factory=Stock)
+    spare: Stock = field(default_factory=lambda: Stock("low", 7, [1]))
+
+
+@dataclass
+class OldOrder:
+    lines: list[OldLine]
+
+
+@dataclass
+class Order:
+    lines: list[Line]
+
+
+EMPTIED = {
+    "tags": [],
+    "sizes": set(),
+    "extras": {},
+    "count": 0,
+    "note": "",
+    "stock": Stock(left=0),
+    "spare": Stock(left=0),
+}
+FILLED = {
+    "tags": ["new", "hot"],
+    "sizes": {"l"},
+    "extras": {"box": 2},
+    "count": 9,
+    "note": "to do",
+    "stock": Stock("mid", 4, [2]),
+    "spare": Stock("low", 8, [1, 2]),
+}
+
+
+def sync(*docs):
+    for _ in range(3):  # repairs are writes too
+        for doc in docs:
+            for other in docs:
+                if other is not doc:
+                    doc.join(other.snapshot())
+                    doc.reconcile()
+
+
+def replicas():
+    one, other = Document("a"), Document("b")
+    one.table("orders", OldOrder)["o"] = OldOrder([OldLine("tea"), OldLine("jam")])
+    sync(one, other)
+    return one, other
+
+
+def change(lines, rng, id):
+    """Make a random change to plain objects. The same seed makes the same change."""
+    action = rng.choice(["set", "set", "set", "add", "remove", "move"]) if lines else "add"
+    values = deepcopy(rng.choice([EMPTIED, FILLED]))
+    name = rng.choice(sorted(values))
+    if action == "add":
+        lines.insert(rng.randint(0, len(lines)), Line(id, **{name: values[name]}))
+    elif action == "set":
+        setattr(rng.choice(lines), name, values[name])
+    elif action == "remove":
+        lines.pop(rng.randrange(len(lines)))
+    else:
+        lines.append(lines.pop(rng.randrange(len(lines))))
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_two_versions_of_a_model_show_what_plain_objects_do(seed):
+    rng = Random(seed)
+    docs = list(replicas())
+    expected = Order([Line("tea"), Line("jam")])
+    exports = []
+    for step in range(25):
+        doc = rng.choice(docs)
+        orders = doc.table("orders", Order)
+        action = rng.choice(["old", "old", "edit", "save", "put", "revert", "trash", "delete", "copy", "restore"])
+        how = rng.random()
+        if action in ("edit", "save", "put"):
+            change(expected.lines, Random(how), f"i{step}")
+        if action == "old":
+            with doc.table("orders", OldOrder).edit("o") as order:
+                order.lines.append(OldLine(f"i{step}"))
+                order.lines[0].price = step
+            expected.lines.append(Line(f"i{step}"))
+            expected.lines[0].price = step
+        elif action == "edit":
+            with orders.edit("o") as order:
+                change(order.lines, Random(how), f"i{step}")
+        elif action == "save":
+            orders.save("o", deepcopy(expected), base=orders["o"])
+        elif action == "put":
+            orders["o"] = deepcopy(expected)
+        elif action == "revert":
+            order = orders["o"]
+            change(order.lines, Random(how), f"i{step}")
+            orders.revert(orders.save("o", order, base=orders["o"]))
+        elif action == "trash":
+            del doc.table("orders", Order, trash=True)["o"]
+            orders.undelete("o")
+        elif action == "delete":
+            exports.append((doc.export(), deepcopy(expected)))
+            del doc.table("orders", Order, trash=False)["o"]
+            doc.restore(exports[-1][0])
+        elif action == "copy":
+            exports.append((doc.export(), deepcopy(expected)))
+            docs = [Document(f"c{step}"), Document(f"d{step}")]
+            docs[0].restore(exports[-1][0])
+        elif exports:
+            export, earlier = rng.choice(exports)
+            doc.restore(export)
+            expected = deepcopy(earlier)
+        sync(*docs)
+        for doc in docs:
+            assert asdict(doc.table("orders", Order)["o"]) == asdict(expected), (step, action)
+
+
+def test_concurrent_first_edits_count_the_default_once():
+    docs = replicas()
+    for doc, word in zip(docs, "xy", strict=True):
+        with doc.table("orders", Order).edit("o") as order:
+            line = order.lines[0]
+            line.tags.append(word)
+            line.sizes.add(word)
+            line.extras[word] = 2
+            line.count += 1
+            line.note = f"x {line.note}" if word == "x" else f"{line.note} y"
+            line.stock.left += 1
+            line.spare.left -= 1
+    sync(*docs)
+    for doc in docs:
+        line, untouched = doc.table("orders", Order)["o"].lines
+        line.tags.sort()
+        extras = {"bag": 1, "x": 2, "y": 2}
+        stocks = Stock(left=5), Stock("low", 5, [1])
+        assert line == Line("tea", 0, ["new", "x", "y"], {"m", "x", "y"}, extras, 7, "x todo y", *stocks)
+        assert untouched == Line("jam")
+
+
+def test_a_default_that_one_replica_empties_does_not_return_with_the_first_edit_of_another():
+    one, other = replicas()
+    one.table("orders", Order)["o"] = Order([Line("tea", tags=[], sizes=set(), count=0), Line("jam")])
+    other.table("orders", Order)["o"] = Order([Line("tea", tags=["new", "x"], sizes={"m", "x"}, count=6), Line("jam")])
+    sync(one, other)
+    for doc in (one, other):
+        assert doc.table("orders", Order)["o"].lines[0] == Line("tea", tags=["x"], sizes={"x"}, count=1)
+
+
+def test_a_removal_wins_over_a_concurrent_first_edit():
+    one, other = replicas()
+    for doc in (one, other):
+        with doc.table("orders", Order).edit("o") as order:
+            order.lines[0] = Line("tea", **FILLED) if doc is other else order.lines[0]
+            order.lines[1].count += 1
+            order.lines[1].tags.append("x")
+    with one.table("orders", Order).edit("o") as order:
+        del order.lines[1]
+    sync(one, other)
+    for doc in (one, other):
+        assert doc.table("orders", Order)["o"] == Order([Line("tea", **FILLED)])
+
+
+def test_an_item_without_a_mark_shows_what_it_lacks_as_empty():
+    doc = Document("a")
+    doc.table("orders", Order)["o"] = Order([Line("tea", **EMPTIED)])
+    export = doc.export()
+    marks = export[export.index(', "items"') : export.index("}", export.index(', "items"'))]
+    copy = Document("b")
+    copy.restore(export.replace(marks, ""))  # as 0.8 has exported it
+    with copy.table("orders", Order).edit("o") as order:
+        order.lines[0].count += 1
+    assert copy.table("orders", Order)["o"] == Order([Line("tea", **EMPTIED | {"count": 1})])
+
+
+def test_the_marks_of_a_queue_do_not_grow():
+    doc, _ = replicas()
+    for number in range(20):
+        with doc.table("orders", OldOrder).edit("o") as order:
+            order.lines.append(OldLine(f"i{number}"))
+        with doc.table("orders", Order).edit("o") as order:
+            order.lines[-1].count += 1
+            del order.lines[0]
+    marks = doc._root.children["$gossamer/orders"].value(doc.actors)["parts"]["o"]["items"]
+    assert len(marks) == 4  # for each of two items, that of its insertion and its own
