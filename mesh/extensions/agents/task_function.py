@@ -16,7 +16,7 @@ from gossamer.crdt.typed.differences import differences
 from gossamer.crdt.typed.plain import plain
 from gossamer.mesh.base.callbacks import log
 from gossamer.mesh.base.durations import to_seconds
-from gossamer.mesh.extensions.agents.fingerprints import Fingerprint, code_fingerprint
+from gossamer.mesh.extensions.agents.fingerprints import Fingerprint
 from gossamer.mesh.extensions.agents.parameters import Parameters
 from gossamer.mesh.extensions.agents.records import TITLE_CHARS_MAX, Capability
 
@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from gossamer.mesh.extensions.agents.cron import Cron
 
 RETRIES = 2  # attempts after the first one, by default
-KEEP_MAX_S = 1e11  # 3,000 years; longer times are capped
-NO_CODE = Fingerprint(b"", b"")
 
 
 class BaseTaskContext:
@@ -41,96 +39,52 @@ class TaskFunction:
     call: Callable[..., Any]
     parameters: Parameters
     offer: Capability
-    version: str | None = None
-    timeout: float | None = None
-    stalled: float | None = None
-    retries: int = RETRIES
-    limit: int | None = None
-    cron: Cron | None = None
-    quorum: bool = True
-    exclusive: bool = False
-    arguments: Any = None
-    code: Fingerprint = NO_CODE
+    version: str | None
+    timeout: float | None
+    stalled: float | None
+    retries: int
+    limit: int | None
+    cron: Cron | None
+    quorum: bool
+    exclusive: bool
+    arguments: Any
+    code: Fingerprint
 
 
-def declare(
-    name: str,
-    function: Callable[..., Any],
-    *,
-    version: str | int | None,
-    timeout: float | timedelta | None,
-    stalled: float | timedelta | None,
-    retries: int,
-    limit: int | None,
-    cron: str | None,
-    timezone: str | tzinfo,
-    arguments: Any,
-    quorum: bool,
-    exclusive: bool,
-    keep: float | timedelta | None,
-    internal: bool = False,
-) -> TaskFunction:
-    """Declare ``function`` as a task. Raises ``ValueError`` or ``TypeError`` if it or its settings are invalid."""
-    timeout, stalled, keep_s = to_seconds(timeout), to_seconds(stalled), to_seconds(keep)
-    for what, seconds in (("timeout", timeout), ("stalled", stalled), ("keep", keep_s)):
-        if seconds is not None and not (isinstance(seconds, int | float) and seconds > 0):
-            raise ValueError(f"{what} must be a positive number of seconds, a timedelta or None, got {seconds!r}")
-    if not isinstance(retries, int) or retries < 0:
-        raise ValueError(f"retries must be a non-negative integer, got {retries!r}")
+def optional_seconds(what: str, given: float | timedelta | None) -> float | None:
+    """Return a time limit of a task in seconds. Raises ``ValueError`` unless it is positive or None."""
+    seconds = to_seconds(given)
+    if seconds is not None and not (isinstance(seconds, int | float) and seconds > 0):
+        raise ValueError(f"{what} must be a positive number of seconds, a timedelta or None, got {seconds!r}")
+    return seconds
+
+
+def parameters_of(name: str, function: Callable[..., Any]) -> Parameters:
+    """Return the parameters of the task ``name``. Raises ``TypeError`` if ``function`` cannot be a task."""
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise TypeError(f"{function!r} is a generator: a task must return its result; use `ctx.emit` to stream")
-    parameters, text = Parameters(function, BaseTaskContext), None if version is None else str(version) or None
+    parameters = Parameters(function, BaseTaskContext)
     if parameters.lacks_context:
         log.warning(
             "`ctx` of the task %r is an ordinary argument: annotate it as `TaskContext` to get the context", name
         )
-    if cron is None and (arguments is not None or timezone != "UTC" or not quorum):
-        raise ValueError(f"timezone=, arguments= and quorum= require a schedule: give the task {name!r} cron= too")
-    keep_ms = 0 if keep_s is None else max(1, round(min(keep_s, KEEP_MAX_S) * 1000))
-    schedule = None if cron is None else _schedule(name, cron, timezone)
-    offer = Capability(
-        name,
-        version=text or "",
-        keep_ms=keep_ms,
-        exclusive=bool(exclusive),
-        internal=bool(internal),
-        quorum=bool(quorum),
-        function=_code_name(function),
-        cron="" if schedule is None else schedule.text,
-        timezone="" if schedule is None else str(schedule.zone),
-    )
-    return TaskFunction(
-        name=name,
-        call=function,
-        parameters=parameters,
-        offer=offer.described(function, parameters),
-        code=code_fingerprint(function),
-        version=text,
-        timeout=timeout,
-        stalled=stalled,
-        retries=retries,
-        limit=limit,
-        cron=schedule,
-        quorum=bool(quorum),
-        exclusive=bool(exclusive),
-        arguments=None if cron is None else _scheduled_arguments(name, parameters, arguments),
-    )
+    return parameters
 
 
-def _code_name(function: Callable[..., Any]) -> str:
+def code_name(function: Callable[..., Any]) -> str:
     """Return the file and the name of ``function``, or "". Its module would be "__main__" in one process only."""
     code = getattr(inspect.unwrap(function), "__code__", None)
     return "" if code is None else f"{PurePath(code.co_filename).name}:{code.co_qualname}"[:TITLE_CHARS_MAX]
 
 
-def _schedule(name: str, cron: str, timezone: str | tzinfo) -> Cron:
+def schedule_of(name: str, cron: str, timezone: str | tzinfo) -> Cron:
     from gossamer.mesh.extensions.agents.cron import Cron
     from gossamer.mesh.extensions.agents.time_zones import zone_of
 
     return Cron(cron, zone_of(timezone), name)
 
 
-def _scheduled_arguments(name: str, parameters: Parameters, arguments: Any) -> Any:
+def scheduled_arguments(name: str, parameters: Parameters, arguments: Any) -> Any:
     """A copy of ``arguments`` as a run receives them. Raises ``ValueError`` if the function would not take them all."""
     try:
         stored = msgspec.msgpack.decode(msgspec.msgpack.encode(plain(arguments)))
