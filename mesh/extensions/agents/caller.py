@@ -33,7 +33,6 @@ from gossamer.mesh.extensions.agents.breakers import Breakers
 from gossamer.mesh.extensions.agents.conversation import Conversation
 from gossamer.mesh.extensions.agents.directory import Directory, Offer
 from gossamer.mesh.extensions.agents.errors import NoProvider, ProvidersBusy, RetryAfter
-from gossamer.mesh.extensions.agents.job_progress import JobProgress
 from gossamer.mesh.extensions.agents.large_values import Transfer, Transfers, as_message, pack, within_limit
 from gossamer.mesh.extensions.agents.metrics import AgentMetrics
 from gossamer.mesh.extensions.agents.provider_choice import LoadBalancer, Provider
@@ -187,7 +186,6 @@ class Caller:
         self._context, self._node, self._directory = context, context.node, directory
         self._rng, self._clock = context.rng("agents"), context.clock
         self.balancer = LoadBalancer[Key](context.config.score_weights)
-        self.job_progress = JobProgress()
         self.job_numbers = count(1)
         self.jobs: set[Callable[[Key], bool]] = set()  # for each job: whether it can spare a slot of a provider
         self._breakers = Breakers[Key](PAUSE_UNIT_S)
@@ -258,7 +256,7 @@ class Caller:
             else:
                 self._record_end(offer, started_ns, answer)
                 if answer.code == FULL:
-                    self.job_progress.on_refused(key_of(offer), answer.job_calls, asyncio.get_running_loop().time())
+                    self.balancer.on_full(key_of(offer), answer.job_calls, asyncio.get_running_loop().time())
                     tries.on_full(key_of(offer), answer)
                     continue
                 return _result(self._value(offer, selector, answer), answer.is_parts, returns, selector)

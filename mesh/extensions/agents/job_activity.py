@@ -25,7 +25,7 @@ class JobActivity:
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self.calls = Counter[Job]()  # in progress
-        self.finished = 0  # calls that have ended: see ``job_progress``
+        self.finished = 0  # calls that have ended: see ``LoadBalancer.last_job_progress``
         self._last_end = -inf
         self._samples: dict[object, set[Job]] = {}  # one for each ``running`` that waits
 

@@ -330,7 +330,7 @@ class ParallelMap:
         self._progress_at = asyncio.get_running_loop().time()
         self._calls.on_served(self._progress_at)
         if batch.offer is not None:
-            self._caller.job_progress.on_finished(key_of(batch.offer), self._progress_at)
+            self._caller.balancer.on_job_result(key_of(batch.offer), self._progress_at)
             size = self._window.size
             self._window.on_result(key_of(batch.offer))
             if size <= self._slots and size < self._window.size:
@@ -390,7 +390,7 @@ class ParallelMap:
             return True
         wait_s = math.inf if self._timeout is None else self._timeout
         now = asyncio.get_running_loop().time()
-        served_at = self._caller.job_progress.latest(map(key_of, self._caller.usable(self._selector)))
+        served_at = self._caller.balancer.last_job_progress(map(key_of, self._caller.usable(self._selector)))
         if served_at > self._progress_at:
             # Its providers work for another job, and this one's turn will come.
             self._has_begun = True

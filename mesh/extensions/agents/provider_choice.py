@@ -7,14 +7,15 @@ all choose the same provider. Old measurements decay, so a provider that was slo
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import dataclass
+from math import inf
 from random import Random
 from typing import Generic, TypeVar
 
 from gossamer.mesh.extensions.agents.config import ScoreWeights
 from gossamer.transport.base import SECOND
+from gossamer.transport.bounded_dict import BoundedDict
 
 K = TypeVar("K", bound=Hashable)
 
@@ -55,6 +56,8 @@ class _Stats:
     running: int = 0  # from all callers, as the provider last reported
     reported_ns: int = 0
     in_flight: int = 0  # calls from this node in flight
+    job_calls: int | None = None  # finished for the jobs of all nodes, as of its last refusal
+    job_progress_at: float = -inf  # when it was last seen to have finished such a call, in event loop time
 
 
 class LoadBalancer(Generic[K]):
@@ -62,7 +65,7 @@ class LoadBalancer(Generic[K]):
 
     def __init__(self, weights: ScoreWeights | None = None) -> None:
         self.weights = weights or ScoreWeights()
-        self._seen: OrderedDict[K, _Stats] = OrderedDict()
+        self._seen: BoundedDict[K, _Stats] = BoundedDict(SEEN_MAX)
 
     def began(self, key: K) -> None:
         self._of(key).in_flight += 1
@@ -94,6 +97,26 @@ class LoadBalancer(Generic[K]):
         """Return how long a successful call to the fastest of ``keys`` takes, or 0 if none was measured."""
         latencies_ns = (self._seen[key].latency_ns for key in keys if key in self._seen)
         return min(filter(None, latencies_ns), default=0.0) / SECOND
+
+    def on_job_result(self, key: K, now: float) -> None:
+        """Record that ``key`` has finished a call for one of this node's ``call_each`` jobs."""
+        self._of(key).job_progress_at = now
+
+    def on_full(self, key: K, job_calls: int, now: float) -> None:
+        """Record that ``key`` is full, and has finished ``job_calls`` calls for the jobs of all nodes."""
+        seen = self._of(key)
+        if seen.job_calls is not None and job_calls > seen.job_calls:
+            seen.job_progress_at = now
+        seen.job_calls = job_calls
+
+    def last_job_progress(self, keys: Iterable[K]) -> float:
+        """Return when any of ``keys`` last finished a call for any job.
+
+        No job loses its last slot, so if jobs outnumber the slots, one may get none until another has ended. It must
+        distinguish this queueing from a provider that is stuck. Plain calls do not count: unlike a job, they may keep a
+        provider full for ever.
+        """
+        return max((self._seen[key].job_progress_at for key in keys if key in self._seen), default=-inf)
 
     def scores(self, providers: Sequence[Provider[K]], now: int) -> list[Score[K]]:
         """Each provider's score, the best first; a fixed order decides ties."""
@@ -130,11 +153,6 @@ class LoadBalancer(Generic[K]):
         return float(0.5 ** (max(0, now - since_ns) / half_ns))
 
     def _of(self, key: K) -> _Stats:
-        seen = self._seen.get(key)
-        if seen is None:
-            seen = self._seen[key] = _Stats()
-            while len(self._seen) > SEEN_MAX and not next(iter(self._seen.values())).in_flight:
-                self._seen.popitem(last=False)
-        else:
-            self._seen.move_to_end(key)
+        seen = self._seen.get(key) or _Stats()
+        self._seen.set_newest(key, seen)
         return seen
