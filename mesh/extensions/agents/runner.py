@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from contextlib import aclosing
 from functools import partial
-from typing import Any, Literal, Protocol
+from typing import Any, Literal
 
 import msgspec
 
@@ -61,12 +61,6 @@ START_WAIT_S = 5.0  # calls wait at most this long for a plain `on_start` functi
 log = escaping_logger("gossamer.agents")
 
 
-class TaskSlots(Protocol):
-    """The concurrency slots of one task function."""
-
-    def offer(self) -> None: ...
-
-
 class Runner:
     """Runs one agent on one node.
 
@@ -95,7 +89,7 @@ class Runner:
         self.rate_limits = RateLimits(self.offer_slots)
         self._reservations = Reservations()
         self._above_usual: set[str] = set()  # functions whose own limit exceeds the one that the others share
-        self._task_slots: Sequence[TaskSlots] = ()
+        self.on_free_slot: list[Callable[[], None]] = []  # one for each task function
         self._idle = asyncio.Event()
         self._idle.set()
         self._started = asyncio.Event()  # the plain `on_start` functions and the first plain checks have run
@@ -155,14 +149,10 @@ class Runner:
             self._idle.set()
         self.offer_slots()
 
-    def share_slots(self, task_slots: Sequence[TaskSlots]) -> None:
-        """Offer free slots to these task functions from now on. They count their slots here, so they come later."""
-        self._task_slots = task_slots
-
     def offer_slots(self) -> None:
         """Let waiting tasks take the free slots. All functions share the limit, so any of them may have one now."""
-        for slots in self._task_slots:
-            slots.offer()
+        for offer in self.on_free_slot:
+            offer()
 
     # -- calls -------------------------------------------------------------------------------------------------------
 

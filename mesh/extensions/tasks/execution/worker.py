@@ -105,7 +105,7 @@ class Worker:
     def add(self, runner: Runner) -> list[TaskFunction]:
         """Run the tasks of this agent too, and return those that are new here."""
         agent = runner.agent
-        agent_slots: list[Slots] = []
+        runner.on_free_slot = []
         new_functions: list[TaskFunction] = []
         variables = self._variables_for_agent()
         for function in agent.tasks:
@@ -116,8 +116,7 @@ class Worker:
                 slots = Slots(runner, function.name, function.limit, self._announce_soon)
                 versions[function.version] = _Version(function, slots, variables)
                 new_functions.append(function)
-            agent_slots.append(versions[function.version].slots)
-        runner.share_slots(agent_slots)
+            runner.on_free_slot.append(versions[function.version].slots.offer)
         return new_functions
 
     def _variables_for_agent(self) -> Variables:
