@@ -484,7 +484,7 @@ class Caller:
         offers: dict[str, list[Offer]] = {"alive": [], "suspect": []}
         for each in among or self._directory.offers(selector.namespace, selector.capability, selector.agent):
             node, entry, _ = each
-            member = self._directory.member(node)
+            member = self._context.peers.get(node)
             is_open = entry.is_ready and entry.state == "active"
             if is_open and member is not None and member.state in offers and self._fits(selector, each):
                 offers[member.state].append(each)
@@ -499,7 +499,7 @@ class Caller:
 
     def _reason_unusable(self, selector: Selector, offer: Offer) -> str:
         node, entry, capability = offer
-        member = self._directory.member(node)
+        member = self._context.peers.get(node)
         if member is None or member.state not in ("alive", "suspect"):
             return f"the node of the agent {entry.name!r} does not answer"
         if entry.state != "active":
@@ -549,7 +549,7 @@ class Caller:
                 observed=plain(within_limit(conversation.observed, "the conversation")),
                 interrupted=conversation.interrupted,
             )
-        if (message := as_message(as_body(ask), self._directory.member(node))) is not None:
+        if (message := as_message(as_body(ask), self._context.peers.get(node))) is not None:
             return message
         transfer.arguments = pack(ask.arguments, "the arguments")
         return as_body(replace(ask, arguments=None, is_large=True))

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from gossamer.mesh.extensions.agents.directory import Directory
+from gossamer.mesh.core.extension import Context
 from gossamer.transport.identity import NodeId
 
 
@@ -23,13 +23,13 @@ class Process(NamedTuple):
 class Crashes:
     """The signs of crashes that one job has seen."""
 
-    def __init__(self, directory: Directory) -> None:
-        self._directory = directory
+    def __init__(self, context: Context) -> None:
+        self._context = context
         self._lost: dict[NodeId, int] = {}  # the incarnation that has lost a call, until the node returns a result
 
     def process_of(self, node: NodeId) -> Process | None:
         """Return what is known of ``node`` now, or None if it is not a member."""
-        member = self._directory.member(node)
+        member = self._context.peers.get(node)
         if member is None:
             return None
         is_in_doubt = member.state == "suspect" or self._lost.get(node) == member.incarnation
@@ -43,6 +43,6 @@ class Crashes:
 
     def was_dead(self, process: Process) -> bool:
         """Whether ``process`` was in doubt before its call, and is down or has restarted now."""
-        member = self._directory.member(process.node)
+        member = self._context.peers.get(process.node)
         has_ended = member is None or member.state == "down" or member.incarnation != process.incarnation
         return process.is_in_doubt and has_ended

@@ -279,9 +279,6 @@ class Directory:
         before = (each.id for each in self._context.peers.values() if each.id < self._me and each.state == "alive")
         return section.context.rights.may_write(self._me) and not any(map(section.context.rights.may_write, before))
 
-    def member(self, node: NodeId) -> Peer | None:
-        return self._context.peers.get(node)
-
     def on_node(self, node: NodeId) -> list[AgentEntry]:
         return self._entries.get(node, [])
 

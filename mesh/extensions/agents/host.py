@@ -51,7 +51,6 @@ class Host:
         self, context: Context, tasks: TaskRunner | None, metrics: AgentMetrics, on_answered: Observers
     ) -> None:
         self._context, self._on_answered = context, on_answered
-        spawn = self._spawn = context.spawn
         self._node = context.node
         self._task_runner, self._metrics = tasks, metrics
         self.directory = Directory(context)
@@ -63,7 +62,7 @@ class Host:
         self._handlers: dict[Agent, list[Callable[..., Any]]] = {}
         context.serve(DRAIN, self._drain, timeout=DRAIN_S)
         context.serve(LOAD, self._load)
-        self._tasks = [spawn(self.directory.prune(), "agents tidy")]
+        self._tasks = [context.spawn(self.directory.prune(), "agents tidy")]
         self._loop, self._variables = asyncio._get_running_loop(), copy_context()
 
     def add(self, agent: Agent) -> None:
@@ -81,7 +80,7 @@ class Host:
             self._context, agent, self.publish, self.directory.on_node, self.calls, self._on_answered
         )
         self._serve(agent)
-        self._tasks.append(self._spawn(runner.run(), f"agent {agent.name}"))
+        self._tasks.append(self._context.spawn(runner.run(), f"agent {agent.name}"))
         self.publish()
 
     def remove(self, agent: Agent) -> None:

@@ -161,7 +161,7 @@ class ParallelMap:
         self._limited: deque[_Batch] = deque()  # and these last, since each may be the cause of its rate limit
         self._in_flight: defaultdict[Key, set[_Batch]] = defaultdict(set)
         self._calls = JobCalls(next(caller.job_numbers))
-        self._crashes = Crashes(directory)
+        self._crashes = Crashes(context)
         self._doubted_until: dict[Key, float] = {}
         self._results: dict[int, Any] = {}  # by the index of the item
         self._versions: defaultdict[str, Counter[NodeId]] = defaultdict(Counter)  # counts the results
@@ -460,7 +460,7 @@ class ParallelMap:
 
     def _has_stopped(self, node: NodeId) -> bool:
         """Whether ``node`` has announced its stop, and so has not crashed."""
-        peer = self._directory.member(node)
+        peer = self._context.peers.get(node)
         return peer is not None and (peer.state == "left" or peer.status == "stopping")
 
     def _untried(self, batch: _Batch) -> set[Key]:

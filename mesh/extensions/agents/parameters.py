@@ -41,11 +41,6 @@ class Parameters:
     that cannot be called by name.
     """
 
-    __slots__ = (
-        "_call", "_defaults", "_fields", "_is_custom", "_names", "_single", "_types", "_wrapper", "defaults",
-        "description", "result", "schema",
-    )  # fmt: skip
-
     def __init__(self, function: Callable[..., Any], given: type = Call) -> None:
         declared, bound = _without_partial(function)
         hints = _hints(declared)
@@ -72,9 +67,9 @@ class Parameters:
                 fields.append((name, wanted))
             else:
                 fields.append((name, wanted | msgspec.UnsetType if wanted is not Any else Any, UNSET))
-        self._names = [name for name, *_ in fields]
+        self.names = [name for name, *_ in fields]
         self.defaults = {name: parameters[name].default for name, _, *has_default in fields if has_default}
-        self._types = {name: hints.get(name, Any) for name in self._names}
+        self._types = {name: hints.get(name, Any) for name in self.names}
         self._single = len(fields) == 1 and is_structure(fields[0][1])
         self._fields = Converter(
             fields[0][1]
@@ -99,7 +94,7 @@ class Parameters:
             if isinstance(default, int | float) or "enum" in part:  # callers see the schema, and a text may be a secret
                 self.schema["properties"][name] = part | default_keyword(default)
         own = {*field_types(fields[0][1]), *self.schema.get("properties", ())} if self._single else ()
-        self._wrapper = self._names[0] if own and self._names[0] not in own else None
+        self._wrapper = self.names[0] if own and self.names[0] not in own else None
         self.schema = completed(self.schema, self._fields.forms, self.description, self._wrapper)
 
     @property
@@ -117,29 +112,25 @@ class Parameters:
         """Whether an argument may be a dataclass or a model, or contain one."""
         return self._single or self._fields.has_nested_structures
 
-    @property
-    def names(self) -> list[str]:
-        return self._names
-
     def by_name(self, arguments: Any) -> dict[str, Any]:
         """Return plain ``arguments`` by the name of their parameter, in whichever form they were given."""
         shaped = self._shaped(arguments, arguments)
         if self._single:
-            return {self._names[0]: shaped}
+            return {self.names[0]: shaped}
         return shaped if isinstance(shaped, dict) else {"": shaped}
 
     def from_names(self, named: dict[str, Any]) -> Any:
         """Return the result of ``by_name`` in a form that ``read`` takes."""
-        return named[self._names[0]] if self._single else named
+        return named[self.names[0]] if self._single else named
 
     def build(self, arguments: Any) -> Any:
         """``arguments`` with their types, in a form that ``read`` takes again. Raises ``ArgumentsRefused``."""
         given = self.read(arguments, None)
         given.pop(self._call or "", None)
         if not self._single and not isinstance(arguments, Mapping):
-            return given[self._names[0]] if given else arguments
+            return given[self.names[0]] if given else arguments
         is_wrapped = self._wrapper is not None and isinstance(arguments, Mapping) and {*arguments} == {self._wrapper}
-        return given[self._names[0]] if self._single and not is_wrapped else given
+        return given[self.names[0]] if self._single and not is_wrapped else given
 
     def read(self, arguments: Any, call: Any) -> dict[str, Any]:
         """Return the keyword arguments for the function. Raises ``ArgumentsRefused``.
@@ -160,9 +151,9 @@ class Parameters:
             hint = "; annotate it as `TaskContext` to get a task's context" if lacks_context else self._hint(arguments)
             raise ArgumentsRefused(f"{wrong}{hint}") from None
         if self._single:
-            given = {self._names[0]: found}
+            given = {self.names[0]: found}
         else:
-            given = {name: value for name in self._names if (value := getattr(found, name)) is not UNSET}
+            given = {name: value for name in self.names if (value := getattr(found, name)) is not UNSET}
         for name, field in self._defaults.items():
             if name not in given:
                 given[name] = field.get_default(call_default_factory=True)
@@ -176,7 +167,7 @@ class Parameters:
         found = self.read(arguments, None)
         sent = self._shaped(original, arguments)
         if self._single:
-            sent = {self._names[0]: sent}
+            sent = {self.names[0]: sent}
         elif not isinstance(sent, Mapping):
             sent = fields_of(sent) or {}
         for name, value in sent.items():
@@ -188,18 +179,18 @@ class Parameters:
         """``value`` as the fields of the only structure, or else by parameter name. ``arguments``: its plain form."""
         if arguments is None:
             return {}
-        is_named = isinstance(arguments, Mapping) and not (self._is_custom and arguments.keys() - self._names)
-        if not is_named and not self._single and len(self._names) == 1:
-            return {self._names[0]: value}
+        is_named = isinstance(arguments, Mapping) and not (self._is_custom and arguments.keys() - self.names)
+        if not is_named and not self._single and len(self.names) == 1:
+            return {self.names[0]: value}
         if self._wrapper is not None and isinstance(arguments, Mapping) and arguments.keys() == {self._wrapper}:
             return (value if isinstance(value, Mapping) else arguments)[self._wrapper]
         return value
 
     def _hint(self, arguments: Any) -> str:
         """Return a hint for a caller whose None or dict was meant for the only parameter, not as all arguments."""
-        if self._single or len(self._names) != 1 or not isinstance(arguments, Mapping) or self._names[0] in arguments:
+        if self._single or len(self.names) != 1 or not isinstance(arguments, Mapping) or self.names[0] in arguments:
             return ""
-        (name,) = self._names
+        (name,) = self.names
         converter = converter_of(self._types[name])
         if not arguments:
             takes_none = any(each.cls is NoneType for each in converter.root.parts) and converter.root.kind == "union"

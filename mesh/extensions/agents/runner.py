@@ -238,7 +238,7 @@ class Runner:
             metrics.refusals += 1
             return Declined(self._refused(function, refusal))
         self._begin(function, request.sender)
-        began, has_failed = self._clock(), True
+        began = self._clock()
         thread_ends: list[asyncio.Future[None]] = []
         error: BaseException | None = None
         value = None
@@ -267,7 +267,6 @@ class Runner:
             if (message := self._as_message(answer, request)) is None and not request.key:
                 await send_result(self._node, request.sender, ask.transfer, value)
                 answer = as_body(Answer(SENT, None, self.running, saved, is_parts))
-            has_failed = False
             return message or answer
         except NotRun as refused:
             error = refused
@@ -281,11 +280,10 @@ class Runner:
                 WANTS_TRACEBACK.set(request)
             raise
         finally:
-            metrics.record(self._clock() - began, has_failed)
+            metrics.record(self._clock() - began, has_failed=error is not None)
             if job is not None:
                 self.jobs.end_call(job, is_finished=not isinstance(error, NotRun) and pause_s is None)
-            if self._on_answered:
-                self._report(function, request, began, ask, value, error)
+            self._report(function, request, began, ask, value, error)
             del error  # its traceback refers to this frame
             if thread_ends and not thread_ends[0].done():  # the caller gave up, and the thread still uses the slot
                 thread_ends[0].add_done_callback(lambda _: self.release(function.name))
@@ -340,8 +338,7 @@ class Runner:
             yield [RETRY_AFTER, raised.seconds, pause_s is not None]
         finally:
             metrics.record(self._clock() - began, has_failed)
-            if self._on_answered:
-                self._report(function, request, began, ask, None, error)
+            self._report(function, request, began, ask, None, error)
             del error
             self.release(function.name)
 
