@@ -303,11 +303,7 @@ class Caller:
 
     async def _wait_for_directory(self, selector: Selector, timeout: float | None) -> None:
         """Wait for the agent directory, which a node that has just started may not have received yet."""
-
-        def is_offered() -> bool:
-            return bool(self._directory.offers(selector.namespace, selector.capability, selector.agent))
-
-        await self._context.progress.wait_until(lambda: is_offered() or not self._is_new, timeout)
+        await self._context.progress.wait_until(lambda: self._offers(selector) or not self._is_new, timeout)
 
     @property
     def _is_new(self) -> bool:
@@ -320,10 +316,6 @@ class Caller:
 
     def explain(self, selector: Selector) -> list[dict[str, Any]]:
         """List each provider with the parts of its score, the best one first."""
-        offers = {
-            key_of(each): each
-            for each in self._directory.offers(selector.namespace, selector.capability, selector.agent)
-        }
         usable = {key_of(each): each for each in self.usable(selector)}
         scores = self.balancer.scores(self._providers(usable, selector), self._now())
         scores.sort(key=lambda score: usable[score.provider.key][1].is_outdated)
@@ -333,8 +325,8 @@ class Caller:
              "free": round(each.free, 3), "reason": ""}
             for each in scores
         ]  # fmt: skip
-        for key, offer in offers.items():
-            if key not in usable:
+        for offer in self._offers(selector):
+            if (key := key_of(offer)) not in usable:
                 rows.append({
                     "agent": key[1], "node": str(key[0]), "score": 0.0, "performance": 0.0, "match": 0.0, "free": 0.0,
                     "reason": self._reason_unusable(selector, offer),
@@ -342,6 +334,9 @@ class Caller:
         return rows
 
     # -- choosing ----------------------------------------------------------------------------------------------------
+
+    def _offers(self, selector: Selector) -> list[Offer]:
+        return self._directory.offers(selector.namespace, selector.capability, selector.agent)
 
     def _choose(self, selector: Selector, tries: _Attempts) -> Offer | None:
         """Return the next provider to ask in this round, if there is one."""
@@ -385,7 +380,7 @@ class Caller:
             weight = fingerprint(bytes(node), agent.encode(), str(selector.key).encode())
             return (node, agent) == last_turn, selector.match(offer), weight
 
-        offers = self._directory.offers(selector.namespace, selector.capability, selector.agent)
+        offers = self._offers(selector)
         present = [offer for offer in offers if self._context.is_present(offer[0]) and self._fits(selector, offer)]
         for offer in sorted(present, key=rank, reverse=True):
             if key_of(offer) not in tries.asked:
@@ -442,7 +437,7 @@ class Caller:
             may_wait = tries.assignment is not None and tries.full and is_unavailable(tries.failed)
             if not may_wait:
                 return tries.failed
-        offers = self._directory.offers(selector.namespace, selector.capability, selector.agent)
+        offers = self._offers(selector)
         if not offers:
             self._metrics.no_provider += 1
             return self._context.joining.explained(NoProvider(selector.capability, selector.namespace, selector.agent))
@@ -465,7 +460,7 @@ class Caller:
         Each node has its own order. So a call need not score all providers, and usually finds its link open. Concurrent
         calls use further ones.
         """
-        offers = self._directory.offers(selector.namespace, selector.capability, selector.agent)
+        offers = self._offers(selector)
         if len(offers) <= SUBSET_ABOVE or selector.tags or selector.conversation is not None:
             return []
         peers, found = self._context.peers, list[Offer]()
@@ -482,7 +477,7 @@ class Caller:
     def usable(self, selector: Selector, among: list[Offer] | None = None) -> list[Offer]:
         """Return the matching offers of agents that accept calls: on live nodes, or else on suspected ones."""
         offers: dict[str, list[Offer]] = {"alive": [], "suspect": []}
-        for each in among or self._directory.offers(selector.namespace, selector.capability, selector.agent):
+        for each in among or self._offers(selector):
             node, entry, _ = each
             member = self._context.peers.get(node)
             is_open = entry.is_ready and entry.state == "active"
