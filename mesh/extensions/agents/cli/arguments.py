@@ -76,11 +76,6 @@ class Input:
     document: Document | None = None
     files: Sequence[Pair] = ()
 
-    def check(self) -> None:
-        """Raise the errors that need no schema, so that they need no running node either."""
-        if self.words and self.words[0].lstrip().startswith("{"):
-            read_json(self.words[0], "VALUE")
-
     def as_arguments(self, expected: Expected, what: str) -> Reading:
         """Read it as the arguments of the function ``what``. Raises ``Misused`` and ``ValueUnreadable``."""
         only = expected.only_parameter

@@ -19,9 +19,6 @@ from gossamer.mesh.cli.input.options import PathName, client_of, command, node_o
 from gossamer.mesh.cli.output.printer import Output, complain
 from gossamer.mesh.extensions.agents.cli.files import read_input, value_parameters
 
-_namespace_option = click.option("--namespace", default="default", show_default=True, help="Namespace of the agents.")
-
-
 _reload_option = click.Option(
     ["--reload", "is_reloaded"], is_flag=True, help="For development: restart when a Python file changes."
 )
@@ -88,10 +85,7 @@ def run(file: Path, is_reloaded: bool, pushed_folder: str | None, is_checked: bo
             raise click.UsageError("--member is for a single node. Each node of a crew restores the member of its name")
         if is_checked:
             raise click.UsageError("--check is for a single node. Check the crew's options with `gossamer up --check`")
-    if is_checked:
-        _check_node(file, options)
-        return 0
-    if is_reloaded:
+    if is_reloaded and not is_checked:
         from gossamer.mesh.extensions.agents.cli.reload import SourceSupervisor
 
         arguments = ["run", *_as_typed(options), "--set=reload=false", "--", *names]
@@ -109,7 +103,7 @@ def run(file: Path, is_reloaded: bool, pushed_folder: str | None, is_checked: bo
             run_crew(file, _as_typed(options), grace_s, options["mesh"], folder, listen, advertise, options["name"])
         )
         return 0
-    _run_node(file, options)
+    _run_node(file, options, is_checked)
     return 0
 
 
@@ -125,17 +119,7 @@ def _folder_of_paired_crew(folder: Path | None, given: dict[str, Any]) -> Path:
     return folder or paired.members_folder
 
 
-def _check_node(file: Path, given: dict[str, Any]) -> None:
-    from dataclasses import replace
-
-    from gossamer.mesh.cli.process.check import check
-    from gossamer.mesh.extensions.agents.cli.program import agents_in
-
-    agents = agents_in(file)
-    check(replace(read_options(**given), agents=agents))
-
-
-def _run_node(file: Path, given: dict[str, Any]) -> None:
+def _run_node(file: Path, given: dict[str, Any], is_checked: bool) -> None:
     from dataclasses import replace
 
     from gossamer.mesh.extensions.agents.cli.crew_settings import NodeSettings
@@ -145,6 +129,11 @@ def _run_node(file: Path, given: dict[str, Any]) -> None:
     is_leaving = crew is not None and given["name"] in crew.leaving
     agents = () if is_leaving else agents_in(file)
     options = replace(read_options(**given), agents=agents)
+    if is_checked:
+        from gossamer.mesh.cli.process.check import check
+
+        check(options)
+        return
     from gossamer.mesh.cli.process.up import main
 
     if crew is None:
@@ -267,7 +256,7 @@ def _versions_in_pool(nodes: dict[str, list[str]]) -> str:
     "--retries", type=click.IntRange(min=0, max=100), default=None,
     help="Times to retry on another agent if the response is lost. The call may then run twice.",
 )  # fmt: skip
-@_namespace_option
+@click.option("--namespace", default="default", show_default=True, help="Namespace of the agents.")
 @node_options
 def call(
     capability: str, words: tuple[str, ...], files: tuple[str, ...], is_stream: bool, is_explained: bool,

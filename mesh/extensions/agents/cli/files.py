@@ -34,7 +34,7 @@ def value_parameters(function: F) -> F:
 
 def read_input(words: Sequence[str], files: Sequence[str]) -> Input:
     """Read what ``value_parameters`` received. Raises ``Misused``, also for a VALUE that is broken JSON."""
-    from gossamer.mesh.extensions.agents.cli.arguments import Document, Input, Pair
+    from gossamer.mesh.extensions.agents.cli.arguments import Document, Input, Pair, read_json
 
     if words and words[0] == STDIN:
         if _is_input_redirected():
@@ -60,9 +60,9 @@ def read_input(words: Sequence[str], files: Sequence[str]) -> Input:
             fields.append(Pair(pair.name, _content(path, source), pair.is_json, source))
     if len(documents) > 1:
         raise Misused("only one file can supply the whole VALUE", "name the field of each other one: --file NAME=FILE")
-    given = Input(words, documents[0] if documents else None, fields)
-    given.check()
-    return given
+    if words and words[0].lstrip().startswith("{"):
+        read_json(words[0], "VALUE")  # its errors need no schema, so they need no running node either
+    return Input(words, documents[0] if documents else None, fields)
 
 
 def _is_input_redirected() -> bool:

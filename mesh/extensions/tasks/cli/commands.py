@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
-from contextlib import redirect_stdout, suppress
+from contextlib import closing, redirect_stdout, suppress
 from functools import wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -237,12 +237,11 @@ def show(id: str, target: Target) -> None:
     """
     from gossamer.mesh.extensions.tasks.cli.task_details import print_details
 
-    out = target.out
     found = target.ask("task-show", id=id, history=True)
     if target.out.json:
-        out.value(found)
+        target.out.value(found)
     else:
-        print_details(out, found, target.arguments())
+        print_details(target.out, found, target.arguments())
 
 
 @task.command()
@@ -263,7 +262,7 @@ def _watch(client: Any, out: Output, id: str, after: int) -> int:
     from gossamer.mesh.extensions.tasks.cli.task_view import TaskView
 
     state = ""
-    with suppress(KeyboardInterrupt), TaskView(out) as view:
+    with suppress(KeyboardInterrupt), closing(TaskView(out)) as view:
         for item in client.stream("task-watch", id=id, after=after, reasons=not out.json):
             if "reason" in item:
                 view.reason(item["reason"])
@@ -428,11 +427,10 @@ def retry(ids: tuple[str, ...], from_step: str | None, by: str, target: Target, 
     if _is_for_many(ids, selection):
         return _command_many("retry", ids, selection, by, target, from_step=from_step)
     (id,) = ids
-    with target.connect() as client:
-        if from_step is None:
-            found = _ask(client, "task-wish", id=id, want="retry", by=by)
-        else:
-            found = _ask(client, "task-retry-from", id=id, step=from_step, by=by)
+    if from_step is None:
+        found = target.ask("task-wish", id=id, want="retry", by=by)
+    else:
+        found = target.ask("task-retry-from", id=id, step=from_step, by=by)
     if warning := found.pop("warning", ""):
         complain(warning)
     target.out.value(found, "it will be retried")

@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 import sys
-from types import TracebackType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from gossamer.mesh.base.escaping import escape
 from gossamer.mesh.cli.output.printer import Output
 from gossamer.mesh.cli.output.values import show_lines
 from gossamer.mesh.extensions.tasks.cli.task_details import PROVISIONAL
-
-if TYPE_CHECKING:
-    from typing import Self
 
 
 class TaskView:
@@ -21,8 +17,6 @@ class TaskView:
     def __init__(self, out: Output) -> None:
         self._out, self._shown = out, ("", "", "")
         self._bar: Any = None
-
-    def __enter__(self) -> Self:
         if not self._out.json and sys.stdout.isatty():
             from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn
 
@@ -30,7 +24,6 @@ class TaskView:
                                  TextColumn("{task.fields[text]}", markup=False))  # fmt: skip
             self._bar.start()
             self._bar.add_task("", total=1.0, state="", text="")
-        return self
 
     def event(self, event: dict[str, Any]) -> None:
         if self._out.json:
@@ -63,8 +56,6 @@ class TaskView:
         else:
             self._out.note(text)
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def close(self) -> None:
         if self._bar is not None:
             self._bar.stop()
