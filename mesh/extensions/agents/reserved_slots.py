@@ -52,24 +52,3 @@ class JobCalls:
 
     def is_starved(self, call: Hashable, now: float) -> bool:
         return call is self._insisting and self._served_at is not None and now - self._served_at >= STARVED_S
-
-
-class Reservations:
-    """The provider's side: the functions of one agent for which a starved caller waits."""
-
-    def __init__(self) -> None:
-        self._until: dict[str, float] = {}
-
-    def __bool__(self) -> bool:
-        return bool(self._until)
-
-    def add(self, function: str, now: float) -> None:
-        self._until[function] = now + RESERVED_S
-
-    def remove(self, function: str) -> None:
-        self._until.pop(function, None)
-
-    def current(self, now: float) -> list[str]:
-        """Return the functions with a reservation, and forget those whose callers have stopped asking."""
-        self._until = {function: until for function, until in self._until.items() if now < until}
-        return list(self._until)

@@ -33,7 +33,7 @@ from gossamer.mesh.extensions.agents.open_calls import OpenCalls
 from gossamer.mesh.extensions.agents.parameters import ArgumentsRefused
 from gossamer.mesh.extensions.agents.provider_choice import LIMIT_USUAL
 from gossamer.mesh.extensions.agents.records import AgentEntry, may_call
-from gossamer.mesh.extensions.agents.reserved_slots import Reservations
+from gossamer.mesh.extensions.agents.reserved_slots import RESERVED_S
 from gossamer.mesh.extensions.agents.results import marked
 from gossamer.mesh.extensions.agents.waiting import CURRENT_TRY, HOLDER, SERVES_STEP
 from gossamer.mesh.extensions.agents.wire import (
@@ -87,7 +87,7 @@ class Runner:
         self._running: Counter[str] = Counter()  # by function
         self.jobs = JobActivity(context.clock)
         self.rate_limits = RateLimits(self.offer_slots)
-        self._reservations = Reservations()
+        self._reserved_until: dict[str, float] = {}  # by the function for which a starved caller waits
         self._above_usual: set[str] = set()  # functions whose own limit exceeds the one that the others share
         self.on_free_slot: list[Callable[[], None]] = []  # one for each task function
         self._idle = asyncio.Event()
@@ -180,15 +180,19 @@ class Runner:
             return None
         if (reason := self._why_full(function)) is not None:
             if ask.is_starved:
-                self._reservations.add(function.name, self._clock())
+                self._reserved_until[function.name] = self._clock() + RESERVED_S
             return reason
-        if self._reservations and (reserved := self._reservations.current(self._clock())):
+        if reserved := self._reserved():
             has_slot = Job(sender, function.name, ask.job) in self.jobs.calls
             if ask.is_starved and not has_slot:
-                self._reservations.remove(function.name)
+                self._reserved_until.pop(function.name, None)
             elif (ask.may_yield or has_slot) and any(self._takes_last_slot(function, name) for name in reserved):
                 return f"the agent {self.agent.name!r} has reserved its last slot for another caller"
         return None
+
+    def _reserved(self) -> list[str]:
+        """Return the functions with a reservation. One expires if its caller stops asking."""
+        return [name for name, until in self._reserved_until.items() if self._clock() < until]
 
     def _takes_last_slot(self, function: Function, name: str) -> bool:
         """Whether a call of ``function`` would take the one slot that is free for the function ``name``."""
@@ -208,7 +212,7 @@ class Runner:
     def _refused(self, function: Function, reason: str) -> list[Any]:
         """Return the response to a call that is refused."""
         left_s = self.rate_limits.left_s(function.name) or None
-        is_reserved = bool(self.jobs.calls) and function.name in self._reservations.current(self._clock())
+        is_reserved = bool(self.jobs.calls) and function.name in self._reserved()
         answer = Answer(
             FULL, reason, self.running, job_calls=self.jobs.finished, rate_limit_s=left_s, is_reserved=is_reserved
         )
