@@ -26,10 +26,10 @@ from gossamer.mesh.extensions.blobs.chunks import Fingerprint, is_name, new_toke
 from gossamer.mesh.extensions.blobs.confirmation import Confirmation
 from gossamer.mesh.extensions.blobs.download import Download
 from gossamer.mesh.extensions.blobs.listing import list_all
-from gossamer.mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, is_tombstone, puts_of, tombstone
-from gossamer.mesh.extensions.blobs.lookup import Lookup, absent_writers, live_puts, locate
+from gossamer.mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, has_more_puts, is_tombstone, puts_of, tombstone
+from gossamer.mesh.extensions.blobs.lookup import Lookup, absent_writers, live_puts, locate, token_pages
 from gossamer.mesh.extensions.blobs.names import DELETED, LIST
-from gossamer.mesh.extensions.blobs.puts import ANONYMOUS, OVERFLOW, UNNAMED, Puts
+from gossamer.mesh.extensions.blobs.puts import ANONYMOUS, Puts
 from gossamer.mesh.extensions.blobs.redundancy import Wanted
 from gossamer.mesh.extensions.blobs.rights import WRITE_BLOBS
 from gossamer.mesh.extensions.blobs.shard import Shard
@@ -210,13 +210,11 @@ class Blobs:
         """
         id, token = split_reference(name_of(ref))
         self._context.rights.require(WRITE_BLOBS)
-        if token == OVERFLOW:
-            return False  # it stands for references that their owners may still need
         await self._wait_for_mesh()
         shard = self._shard
         placement = shard.placement
         placement.require_members(id)
-        found = await Lookup.ask(shard, id, placement.online)
+        found = await Lookup.ask(shard, id, placement.online, token)
         holders = [*{*found.damaged, *(each for each, it in found.headers.items() if not is_tombstone(it))}]
         unreached = [*dict.fromkeys(found.silent + placement.away)]
         # A tombstone in memory may be lost before a member with a copy on its disk has seen it.
@@ -244,13 +242,19 @@ class Blobs:
             deletes = Puts(released=dict.fromkeys(known.tokens, epoch), deleted=epoch, ended=self._ended_runs())
         remaining = Puts.join([known, deletes])
         # A damaged or unfinished copy does not show its puts.
-        may_be_live = bool(found.damaged) or not found.complete or not UNNAMED.isdisjoint(known.live)
+        may_be_live = bool(found.damaged) or not found.complete or ANONYMOUS in known.live
         was_there = is_stored and (not token or token in known.live or (may_be_live and token not in known.released))
         if was_there:
             self._context.dangers.begin(self._danger_of_delete(ref))
         best = found.best
-        await self._send_tombstone(tombstone(id, COPIES if best is None else best.copies, deletes), found, holders)
-        if not remaining.live:
+        copies = COPIES if best is None else best.copies
+        if not token and found.has_rows:
+            async for page in token_pages(shard, id, [*found.complete]):
+                released = Puts(released=dict.fromkeys(page, epoch))
+                await self._send_tombstone(tombstone(id, copies, released), found, holders)
+        await self._send_tombstone(tombstone(id, copies, deletes), found, holders)
+        has_others = bool(token) and any(map(has_more_puts, written))
+        if not remaining.live and not has_others:
             await self._forget(id, is_known=True)
         return was_there
 
@@ -376,9 +380,8 @@ class Blobs:
         if self._context.joining.misses_mesh():
             log.warning("the list of blobs may be incomplete, since %s", UNREACHED)
         headers, _ = await list_all(self._context, LIST, BLOB)
-        async for header, puts in live_puts(self._shard, [header for header in headers if header.closed_ms]):
-            for token in puts.listed:
-                yield BlobRef(reference(header.id, token), header.head["size"], 0)
+        async for header, token in live_puts(self._shard, [header for header in headers if header.closed_ms]):
+            yield BlobRef(reference(header.id, token), header.head["size"], 0)
 
 
 def for_namespace(blobs: Blobs, namespace: str) -> Blobs:

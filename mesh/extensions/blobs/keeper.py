@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from copy import copy
 
@@ -14,6 +14,8 @@ from gossamer.mesh.extensions.blobs.incoming import Incoming
 from gossamer.mesh.extensions.blobs.log import (
     FIRST,
     chained,
+    digest,
+    has_more_puts,
     is_complete,
     is_deleted,
     is_tombstone,
@@ -25,7 +27,9 @@ from gossamer.mesh.extensions.blobs.log import (
     tombstone,
     version,
 )
+from gossamer.mesh.extensions.blobs.puts import Puts
 from gossamer.mesh.extensions.blobs.record_store import HIGH_WATER, RecordStore, encoded_size
+from gossamer.mesh.extensions.blobs.token_rows import LIVE
 from gossamer.mesh.extensions.blobs.wire import (
     BEHIND,
     CLOSED,
@@ -94,6 +98,8 @@ class Keeper:
                 self._store.expire(header)
             elif header is not None:
                 self._store.remove(header)
+                if header.rest is not None:
+                    self._store.tokens.clear(header.id)
             return True
 
     async def _answer(self, request: KeeperRequest, asker: NodeId) -> Answer:
@@ -102,6 +108,8 @@ class Keeper:
         id = request.header.id if isinstance(request, Extend) else request.id
         with suppress(StorageFault):  # an entry is damaged, which the store has reported
             header = await self._store.header(id)
+            if header is not None and header.rest is not None:
+                header = await self._view_for(request, header)
             match request:
                 case Read(is_single=True):
                     return await self._read_part(id, header, request.after + 1)
@@ -118,6 +126,62 @@ class Keeper:
 
     def _use(self, id: str) -> None:
         self._store.use(id, asyncio.get_running_loop().time())
+
+    # -- blobs with many references ------------------------------------------------------------------------------------
+
+    async def view(self, id: str, tokens: Collection[str]) -> Header | None:
+        """Return a copy of the header that lists what is known of ``tokens``. Raises ``StorageFault``."""
+        async with self._upload_advanced:
+            return copy(await self._view(id, tokens))
+
+    async def recount(self, id: str) -> None:
+        """Correct the summary of a blob's tokens."""
+        async with self._upload_advanced:
+            await self._recount(id)
+        self._store.buffer.flush()
+
+    async def _recount(self, id: str) -> None:
+        before = await self._store.header(id)
+        rest = await self._store.tokens.recount(id)
+        header = await self._store.header(id)  # it may have expired meanwhile
+        if header is None or before is None or header.rest != before.rest:
+            return
+        if header.rest not in (None, rest):
+            self._store.put(replace(header, rest=rest), header.seq)
+
+    async def _view(self, id: str, tokens: Collection[str]) -> Header | None:
+        for _ in range(2):
+            if (header := await self._store.header(id)) is None:
+                return None
+            if (view := await self._store.tokens.view(header, tokens)) is not None:
+                return view
+            await self._recount(id)
+        raise StorageFault(f"the references of {id} cannot be read on this disk")
+
+    async def _view_for(self, request: Create | Append | Read | Extend, header: Header) -> Header | None:
+        """Return ``header`` with the tokens that ``request`` names."""
+        id = header.id
+        if isinstance(request, Create):
+            return header
+        if isinstance(request, Read):
+            after = request.tokens_after
+            page = [] if after is None else self._store.tokens.next_tokens(LIVE, id, after)
+            return await self._view(id, [*request.tokens, *page])
+        theirs = puts_of(request.header if isinstance(request, Extend) else request)
+        if Puts.join([puts_of(header), theirs]).ended != puts_of(header).ended:
+            await self._release_ended(id, theirs)
+        return await self._view(id, [*theirs.tokens, *theirs.released])
+
+    async def _release_ended(self, id: str, deletes: Puts) -> None:
+        """Release the puts that a delete of the whole blob ends by their witness, since no request will name them."""
+        for tokens in self._store.tokens.pages(LIVE, id):
+            if (view := await self._view(id, tokens)) is None:
+                return
+            puts = puts_of(view)
+            if ended := [token for token in puts.tokens if not deletes.spares(token, puts.live[token])]:
+                released = Puts(released=dict.fromkeys(ended, deletes.last_delete))
+                view.head = Puts.join([puts, released]).write(view.head)
+                self._store.put(view, view.seq)
 
     # -- parts -------------------------------------------------------------------------------------------------------
 
@@ -221,8 +285,11 @@ class Keeper:
         """Keep a complete copy for no longer than its remaining puts may need it, since a deleted one set the time."""
         puts = puts_of(header)
         now = max(1, self._clock())
-        if puts.live and puts.digest:
-            until = now + max(put.keep_ms for put in puts.live.values())
+        keeps_ms = [put.keep_ms for put in puts.live.values()]
+        if header.rest is not None:
+            keeps_ms += [longest_ms for _, longest_ms in header.rest.live.values()]
+        if keeps_ms and digest(header):
+            until = now + max(keeps_ms)
             if until < header.until_ms:
                 header.closed_ms = now
                 header.until_ms = until
@@ -307,7 +374,7 @@ class Keeper:
             return True  # a tombstone too: without the header it is not known which of the two is newer
         if is_tombstone(theirs):
             return False
-        if mine is not None and is_tombstone(mine) and (mine.epoch > theirs.epoch or puts_of(mine).released):
+        if mine is not None and is_tombstone(mine) and (mine.epoch > theirs.epoch or digest(mine)):
             return False  # the sender may have to learn of a delete
         if theirs.id in self._store.damaged:
             return True
@@ -331,7 +398,7 @@ class Keeper:
             if not theirs.closed_ms or is_deleted(theirs, mine):
                 return Answer(FENCED, mine.chain, copy(mine))
             if not more.lines:  # the blob was put again, on other members
-                if not puts_of(mine).has_deletes_beyond(puts_of(theirs)):
+                if mine.rest is None and not puts_of(mine).has_deletes_beyond(puts_of(theirs)):
                     self._store.remove(mine)
                 return Answer(MISSING)
             if more.after <= mine.seq:
@@ -395,12 +462,14 @@ class Keeper:
             return Answer(MISSING, is_damaged=True)  # the copy here may have other puts
         if mine is None or is_tombstone(mine):
             is_ended = True
+        elif is_complete(mine):
+            is_ended = not puts.live and not has_more_puts(mine)
         else:
-            is_ended = not puts.live if is_complete(mine) else theirs.epoch > mine.epoch
+            is_ended = theirs.epoch > mine.epoch
         if mine is None or is_ended:
             await self._store.purge(theirs.id)
             self._incoming.end(theirs.id)
-            mine = tombstone(theirs.id, theirs.copies, puts)
+            mine = replace(tombstone(theirs.id, theirs.copies, puts), rest=None if mine is None else mine.rest)
             self._store.put(mine, 0)
         elif puts.has_deletes_beyond(puts_of(mine)):
             mine.head = puts.write(mine.head)
@@ -427,6 +496,7 @@ class Keeper:
                 self._store.damaged.discard(id)
             elif not is_complete(header):
                 await self._store.purge(id)
+                self._store.tokens.clear(id)
 
 
 def _is_early(new: Append, header: Header) -> bool:

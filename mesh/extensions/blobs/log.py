@@ -21,8 +21,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from hashlib import blake2b
 
-from gossamer.mesh.extensions.blobs.puts import Put, Puts
-from gossamer.mesh.extensions.blobs.wire import UNOWNED, Append, Epoch, Header, Line, Version
+from gossamer.mesh.extensions.blobs.puts import Put, Puts, tally
+from gossamer.mesh.extensions.blobs.wire import UNOWNED, Append, Epoch, Header, Line, Rest, Version
 
 BLOB = "blob"  # the kind of a blob's record
 FOREVER_MS = (1 << 53) - 1
@@ -61,7 +61,7 @@ def is_tombstone(copy: Header | Version | None) -> bool:
 
 def tombstone(id: str, copies: int, deletes: Puts) -> Header:
     """The tombstone that records ``deletes``."""
-    head = Puts(released=deletes.released, ended=deletes.ended).write({})
+    head = Puts(released=deletes.released, ended=deletes.ended, last_release=deletes.last_release).write({})
     return Header(BLOB, id, copies, (deletes.deleted, ""), seq=1, chain=FIRST.chain, head=head, until_ms=FOREVER_MS)
 
 
@@ -82,9 +82,22 @@ def joined(*copies: Header | Append | None) -> Puts:
     return Puts.join(map(puts_of, copies))
 
 
+def has_more_puts(copy: Header) -> bool:
+    """Whether the copy has live puts that its header does not list."""
+    return copy.rest is not None and bool(copy.rest.live)
+
+
+def digest(copy: Header) -> int:
+    """A hash by which keepers notice that their sets of puts differ. It is 0 for a blob that never had a token."""
+    puts = puts_of(copy)
+    if copy.rest is None and not puts.has_tokens:
+        return 0
+    return tally(copy.rest or Rest(), puts).digest
+
+
 def is_deleted(copy: Header, other: Header | Append | None) -> bool:
     """Whether ``other`` knows of deletes that end all puts of the complete ``copy``."""
-    return puts_of(other).ends(puts_of(copy))
+    return not has_more_puts(copy) and puts_of(other).ends(puts_of(copy))
 
 
 def supersedes(one: Header, other: Header) -> bool:
@@ -111,9 +124,7 @@ def local_until(copy: Header | Version | Append, sender_ms: int, now_ms: int) ->
 def version(header: Header) -> Version:
     """Summarize a copy, so that another keeper can compare it with its own."""
     log = header.last, header.seq, header.chain
-    return Version(
-        header.id, header.closed_ms, *log, header.epoch, puts_of(header).digest, header.until_ms, header.size
-    )
+    return Version(header.id, header.closed_ms, *log, header.epoch, digest(header), header.until_ms, header.size)
 
 
 def lacks(mine: Header | None, theirs: Version) -> bool:
@@ -123,7 +134,7 @@ def lacks(mine: Header | None, theirs: Version) -> bool:
     """
     if mine is None:
         return True
-    has_other_puts = theirs.puts != puts_of(mine).digest
+    has_other_puts = theirs.puts != digest(mine)
     if is_tombstone(theirs):
         return theirs.epoch > mine.epoch or mine.closed_ms > 0 or has_other_puts
     if is_tombstone(mine):

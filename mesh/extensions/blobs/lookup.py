@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from gossamer.mesh.core.extension import UNREACHED, Context
 from gossamer.mesh.extensions.blobs.log import (
+    has_more_puts,
     is_complete,
     is_tombstone,
     joined,
@@ -21,6 +22,7 @@ from gossamer.mesh.extensions.blobs.log import (
 )
 from gossamer.mesh.extensions.blobs.puts import ANONYMOUS, Puts
 from gossamer.mesh.extensions.blobs.shard import Shard
+from gossamer.mesh.extensions.blobs.token_rows import PAGE_TOKENS
 from gossamer.mesh.extensions.blobs.wire import COPIES, Answer, Header, Read
 from gossamer.mesh.extensions.storage.errors import BlobDamaged, KeepersUnreachable, UnknownBlob
 from gossamer.transport.identity import NodeId
@@ -38,9 +40,12 @@ class Lookup:
     silent: list[NodeId]
 
     @classmethod
-    async def ask(cls, shard: Shard, id: str, members: Sequence[NodeId], *, is_needed: bool = False) -> Lookup:
-        """Ask ``members`` for their headers. ``is_needed`` is that of ``ask_all``."""
-        answers = await shard.batcher.ask_all(members, Read(id, -1), is_needed=is_needed)
+    async def ask(
+        cls, shard: Shard, id: str, members: Sequence[NodeId], *tokens: str, is_needed: bool = False
+    ) -> Lookup:
+        """Ask ``members`` for their headers, which then list ``tokens``. ``is_needed`` is that of ``ask_all``."""
+        request = Read(id, -1, tokens=[token for token in tokens if token != ANONYMOUS])
+        answers = await shard.batcher.ask_all(members, request, is_needed=is_needed)
         return cls(answers, [each for each in members if each not in answers])
 
     @property
@@ -63,10 +68,19 @@ class Lookup:
         return joined(*self.headers.values())
 
     @property
+    def has_rows(self) -> bool:
+        """Whether a member has more tokens than its header lists."""
+        return any(header.rest is not None for header in self.headers.values())
+
+    @property
     def live(self) -> dict[NodeId, Header]:
         """The complete copies with a put that no member knows to be deleted."""
         puts = self.puts
-        return {member: header for member, header in self.complete.items() if not puts.ends(puts_of(header))}
+        return {
+            member: header
+            for member, header in self.complete.items()
+            if has_more_puts(header) or not puts.ends(puts_of(header))
+        }
 
     @property
     def best(self) -> Header | None:
@@ -100,12 +114,12 @@ async def locate(shard: Shard, id: str, token: str = ANONYMOUS) -> Header:
     """
     placement = shard.placement
     for pause in (*PAUSES_S, 0.0):
-        found = await Lookup.ask(shard, id, placement.holders(id, COPIES))
+        found = await Lookup.ask(shard, id, placement.holders(id, COPIES), token)
         if not is_complete(found.best):
             await shard.context.catch_up()  # a new node may not know the keepers yet
-            found = await Lookup.ask(shard, id, placement.online)
+            found = await Lookup.ask(shard, id, placement.online, token)
         if found.best is None and any(map(shard.context.is_congested, found.silent)):
-            found = await Lookup.ask(shard, id, placement.online, is_needed=True)
+            found = await Lookup.ask(shard, id, placement.online, token, is_needed=True)
         if (best := found.best) is not None and is_complete(best):
             return replace(best, head=found.puts.write(best.head), until_ms=found.until_ms(shard.context.now_ms()))
         deletes = found.puts
@@ -161,22 +175,57 @@ async def find_deletes(shard: Shard, ids: Sequence[str]) -> list[NodeId]:
     return sorted(silent)
 
 
-async def live_puts(shard: Shard, blobs: Sequence[Header]) -> AsyncIterator[tuple[Header, Puts]]:
-    """Yield each of ``blobs`` with its puts that no keeper knows to be deleted.
+async def token_pages(shard: Shard, id: str, members: Sequence[NodeId]) -> AsyncIterator[list[str]]:
+    """Yield the tokens that are live on any of ``members``, in their order. Raises ``KeepersUnreachable``."""
+    after = ""
+    while True:
+        answers = await shard.batcher.ask_all(members, Read(id, -1, tokens_after=after), is_needed=True)
+        if silent := [member for member in members if member not in answers]:
+            raise KeepersUnreachable(id, silent)
+        tokens = {token for answer in answers.values() for token in puts_of(answer.header).tokens if token > after}
+        if not tokens:
+            return
+        page = sorted(tokens)[:PAGE_TOKENS]  # beyond these, a member may have tokens that it has not sent yet
+        yield page
+        after = page[-1]
+
+
+async def _list_rows(shard: Shard, id: str) -> AsyncIterator[str]:
+    """Yield the tokens for the listing of a blob with many references."""
+    found = await Lookup.ask(shard, id, shard.placement.online)
+    members = [*found.headers]
+    is_listed = False
+    async for page in token_pages(shard, id, members):
+        known = (await Lookup.ask(shard, id, members, *page, is_needed=True)).puts
+        for token in page:
+            if token in known.live:
+                is_listed = True
+                yield token
+    if not is_listed and ANONYMOUS in found.puts.live:
+        yield ANONYMOUS
+
+
+async def live_puts(shard: Shard, blobs: Sequence[Header]) -> AsyncIterator[tuple[Header, str]]:
+    """Yield each of ``blobs`` with the token of each put that no keeper knows to be deleted.
 
     Members do not list their tombstones, which may far outnumber their blobs.
     """
     silent: set[NodeId] = set()
 
-    async def ask(blob: Header) -> tuple[Header, Puts]:
+    async def ask(blob: Header) -> tuple[Header, Lookup]:
         holders = shard.placement.holders(blob.id, COPIES)
         found = await Lookup.ask(shard, blob.id, [member for member in holders if member not in silent])
         silent.update(found.silent)
-        return blob, joined(blob, *found.headers.values())
+        return blob, found
 
     for start in range(0, len(blobs), CHECKED_AT_ONCE):
-        for answer in await asyncio.gather(*map(ask, blobs[start : start + CHECKED_AT_ONCE])):
-            yield answer
+        for blob, found in await asyncio.gather(*map(ask, blobs[start : start + CHECKED_AT_ONCE])):
+            if blob.rest is not None or found.has_rows:
+                async for token in _list_rows(shard, blob.id):
+                    yield blob, token
+            else:
+                for token in joined(blob, *found.headers.values()).listed:
+                    yield blob, token
 
 
 def absent_writers(context: Context) -> list[NodeId]:

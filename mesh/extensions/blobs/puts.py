@@ -7,32 +7,30 @@ So a keeper removes its copy only if all puts of that very copy were deleted, an
     released   token -> the epoch of its delete, which is above that of the copies it saw
     deleted    the epoch of the latest delete of the whole blob, which ends earlier puts without a token
     ended      witness -> its last run that had ended before such a delete
+    last_release   the highest epoch in ``released``, if that is not listed
 
 A delete of the whole blob releases the tokens that it sees. Any other token may be of a later put, and an epoch cannot
 show that, since it comes from a clock. So each put names a witness: a keeper that has answered it, with the incarnation
 of that run. A delete that knows this run to have ended is certainly later than the put.
 
 Join   the union of the puts, less those that either side has deleted.
-Cost   at most ``TOKENS_MAX`` entries of each kind. The limits can only keep data for longer, and never remove it.
+Cost   one entry for each token, for good. A head lists only a few; keepers store more as rows (``token_rows.py``).
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from hashlib import blake2b
 from typing import Any, NamedTuple
-from zlib import crc32
 
 import msgspec
 
-from gossamer.mesh.extensions.blobs.wire import Number
+from gossamer.mesh.extensions.blobs.wire import Number, Rest
 
 ANONYMOUS = ""  # stands for all puts without a token, which only a delete of the whole blob ends
-# The same for puts beyond the limit. It has the form of a token, so that a listing can show it in place of the hash.
-OVERFLOW = "a" * 16
-UNNAMED = frozenset((ANONYMOUS, OVERFLOW))
-TOKENS_MAX = 1000  # the head then has at most 80 kB, and still fits into a message beside a part
 WITNESSES_MAX = 100
+_DELETES = ("released", "deleted", "ended", "last_release")  # keys of a head
 
 
 class Put(NamedTuple):
@@ -50,14 +48,15 @@ class Puts:
     released: dict[str, Number] = field(default_factory=dict)
     deleted: Number = 0
     ended: dict[str, Number] = field(default_factory=dict)
+    last_release: Number = 0
 
     @classmethod
     def read(cls, head: dict[str, Any], implied: Put) -> Puts:
         """Parse ``head``. If it lists no puts, it has the ``implied`` one."""
         anonymous = {ANONYMOUS: implied}
-        fields = {"live": head.get("puts", anonymous), "released": head.get("released", {})}
+        deletes = {key: head[key] for key in _DELETES if key in head}
         try:
-            return msgspec.convert({**fields, "deleted": head.get("deleted", 0), "ended": head.get("ended", {})}, cls)
+            return msgspec.convert({"live": head.get("puts", anonymous), **deletes}, cls)
         except msgspec.ValidationError:
             return cls(anonymous)
 
@@ -66,6 +65,7 @@ class Puts:
         sets = [*sets]
         joined = cls(deleted=max((puts.deleted for puts in sets), default=0))
         for puts in sets:
+            joined.last_release = max(joined.last_release, puts.last_release)
             for token, epoch in puts.released.items():
                 joined.released[token] = max(epoch, joined.released.get(token, 0))
             for witness, run in puts.ended.items():
@@ -74,13 +74,7 @@ class Puts:
             for token, put in puts.live.items():
                 if joined.spares(token, put):
                     joined._add(token, put)
-        for token in joined.tokens[TOKENS_MAX:]:
-            put = joined.live.pop(token)
-            joined._add(OVERFLOW, Put(max(put.epoch, joined.deleted), put.keep_ms))  # no earlier delete may end it
         joined.ended = dict(sorted(joined.ended.items())[:WITNESSES_MAX])
-        newest_first = sorted(joined.released, key=lambda token: (joined.released[token], token), reverse=True)
-        for token in newest_first[TOKENS_MAX:]:
-            del joined.released[token]
         return joined
 
     def _add(self, token: str, put: Put) -> None:
@@ -90,7 +84,7 @@ class Puts:
 
     def spares(self, token: str, put: Put) -> bool:
         """Whether none of these deletes ends that put."""
-        if token in UNNAMED:
+        if token == ANONYMOUS:
             return put.epoch >= self.deleted
         return token not in self.released and put.run > self.ended.get(put.witness, -1)
 
@@ -110,12 +104,12 @@ class Puts:
     @property
     def last_delete(self) -> int:
         """The epoch of the latest delete of either kind."""
-        return max([self.deleted, *self.released.values()])
+        return max([self.deleted, self.last_release, *self.released.values()])
 
     @property
     def tokens(self) -> list[str]:
         """The tokens of the live puts."""
-        return sorted(self.live.keys() - UNNAMED)
+        return sorted(self.live.keys() - {ANONYMOUS})
 
     @property
     def listed(self) -> list[str]:
@@ -126,20 +120,18 @@ class Puts:
         return sorted(self.live.keys() - {ANONYMOUS} or self.live)
 
     @property
-    def _has_had_token(self) -> bool:
+    def has_tokens(self) -> bool:
         return bool(self.released) or any(token != ANONYMOUS for token in self.live)
 
-    @property
-    def digest(self) -> int:
-        """A hash by which keepers notice that their sets differ. It is 0 for a blob that never had a token."""
-        if not self._has_had_token:
-            return 0
-        return 1 + crc32(repr((sorted(self.live), sorted(self.released))).encode())
+    def without_tokens(self) -> Puts:
+        """Return what remains in the head when the tokens are stored as rows."""
+        live = {token: put for token, put in self.live.items() if token == ANONYMOUS}
+        return Puts(live, {}, self.deleted, self.ended, max([self.last_release, *self.released.values()]))
 
     def write(self, head: dict[str, Any]) -> dict[str, Any]:
         """Return ``head`` with this set."""
-        written = {key: value for key, value in head.items() if key not in ("puts", "released", "deleted", "ended")}
-        if self._has_had_token:
+        written = {key: value for key, value in head.items() if key not in ("puts", *_DELETES)}
+        if self.has_tokens or "puts" in head:
             written["puts"] = {token: [*put] for token, put in sorted(self.live.items())}
         if self.released:
             written["released"] = dict(sorted(self.released.items()))
@@ -147,4 +139,26 @@ class Puts:
             written["deleted"] = self.deleted
         if self.ended:
             written["ended"] = dict(sorted(self.ended.items()))
+        if self.last_release:
+            written["last_release"] = self.last_release
         return written
+
+
+def tally(rest: Rest, puts: Puts, sign: int = 1) -> Rest:
+    """Return ``rest`` with the entries of ``puts``, or without them if ``sign`` is -1."""
+    live = dict(rest.live)
+    digest = rest.digest
+    for token, put in puts.live.items():
+        group = put.keep_ms.bit_length()
+        number, longest_ms = live.pop(group, (0, 0))
+        if number + sign > 0:
+            live[group] = number + sign, max(longest_ms, put.keep_ms)
+        digest ^= _hash(f"+{token}")
+    for token in puts.released:
+        digest ^= _hash(f"-{token}")
+    count = rest.count + sign * (len(puts.live) + len(puts.released))
+    return Rest(live, max(0, count), digest)
+
+
+def _hash(entry: str) -> int:
+    return int.from_bytes(blake2b(entry.encode(), digest_size=6).digest())

@@ -6,6 +6,7 @@ acknowledged when it is on disk. All changes that are made during one commit go 
     o/ID, c/ID     an open, a closed record: its header, and its entries while they are few and small
     d/ID           the tombstone of a deleted blob
     e/ID/SEQ       an entry of a larger one
+    p/ID/…, r/ID/… the tokens of a blob with many references (``token_rows.py``)
     x/SECOND/…     closed records that may be forgotten then
 """
 
@@ -20,6 +21,7 @@ from typing import Any
 
 from gossamer.mesh.base.errors import StorageFault
 from gossamer.mesh.extensions.blobs.log import FIRST, FOREVER_MS, is_tombstone, puts_of, tombstone
+from gossamer.mesh.extensions.blobs.token_rows import TokenRows
 from gossamer.mesh.extensions.blobs.wire import Header, Line, Row, decode_line, decode_row, encode
 from gossamer.mesh.extensions.storage.clock_steps import KeeperClock
 from gossamer.mesh.extensions.storage.id_filter import IdFilter
@@ -76,6 +78,7 @@ class RecordStore:
         self._changed: dict[str, Header] = {}  # since the last commit began
         self._ends: dict[int, list[str]] = defaultdict(list)  # closed since then, by the second of their expiry
         self.buffer = WriteBuffer(store, self._on_commit, self._on_lost)
+        self.tokens = TokenRows(store, self.buffer)
         self._commits = 0
         self._is_loaded = False
         self._closed_ids = IdFilter()
@@ -253,6 +256,7 @@ class RecordStore:
     def put(self, header: Header, had: int, after: int = 0, lines: Sequence[Line] = ()) -> None:
         """Store ``header``, and ``lines`` after the entry ``after``. ``had`` is the previous number of entries."""
         id = header.id
+        header = self.tokens.save(header)
         if is_tombstone(header):
             self._put_tombstone(header)
             return
@@ -325,9 +329,14 @@ class RecordStore:
         """Remove a record whose time is over. A blob that replaced a tombstone leaves that tombstone."""
         self.remove(header)
         puts = puts_of(header)
-        if puts.deleted or puts.released:
-            self._put_tombstone(tombstone(header.id, header.copies, puts))
+        if puts.last_delete or puts.released:
+            remains = tombstone(header.id, header.copies, puts)
+            if header.rest is not None:
+                remains.rest = self.tokens.end_puts(header.id, header.rest)
+            self._put_tombstone(remains)
             self._on_tombstone()
+        elif header.rest is not None:
+            self.tokens.clear(header.id)
 
     async def purge(self, id: str) -> None:
         """Remove a record, including the entries that a damaged header has left behind."""

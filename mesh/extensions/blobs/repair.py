@@ -40,8 +40,10 @@ from gossamer.mesh.extensions.blobs.log import (
     version,
 )
 from gossamer.mesh.extensions.blobs.placement import Placement
+from gossamer.mesh.extensions.blobs.puts import Puts
 from gossamer.mesh.extensions.blobs.record_store import RecordStore
 from gossamer.mesh.extensions.blobs.redundancy import Redundancy, Wanted
+from gossamer.mesh.extensions.blobs.token_rows import LIVE, RELEASED
 from gossamer.mesh.extensions.blobs.window import Windows
 from gossamer.mesh.extensions.blobs.wire import COPIES, DONE, FULL, Answer, Extend, Header, Offer, Read, encode
 from gossamer.transport.backoff import Backoff
@@ -125,31 +127,95 @@ class Repair:
 
     async def _push(self, id: str, member: NodeId) -> Outcome:
         """Make the copy of ``member`` at least as good as the one here."""
-        answer = await self._batcher.ask_needed(member, Read(id, -1))
+        mine = copy(await self._store.header(id))
+        if mine is None:
+            return Outcome.PENDING
+        try:
+            if mine.rest is None:
+                puts = puts_of(mine)
+                return await self._push_copy(id, member, [*puts.tokens, *puts.released])
+            return await self._push_with_rows(mine, mine.rest.count, member)
+        except StorageFault:
+            return Outcome.PENDING
+
+    async def _push_with_rows(self, mine: Header, count: int, member: NodeId) -> Outcome:
+        """Push a record whose ``count`` tokens are stored as rows. They follow the data, page by page."""
+        id = mine.id
+        rows = self._store.tokens
+        if is_complete(mine):
+            outcome = await self._pull_deletes(id, member)
+            if outcome is Outcome.HELD:
+                # A copy without a live put would count as deleted, so the first ones travel with the data.
+                outcome = await self._push_copy(id, member, rows.next_tokens(LIVE, id, ""))
+            if outcome is not Outcome.HELD:
+                return outcome
+        theirs = None
+        for kind in (LIVE, RELEASED) if is_complete(mine) else (RELEASED,):
+            for tokens in rows.pages(kind, id):
+                if (view := await self._keeper.view(id, tokens)) is None:
+                    return Outcome.PENDING
+                if kind == LIVE:
+                    request = Extend(view, view.seq, view.chain, [], self._context.now_ms())
+                else:
+                    request = self._deletes(view, puts_of(view))
+                answer = await self._batcher.ask_needed(member, request)
+                if not isinstance(answer, Answer) or answer.code != DONE:
+                    return _failure(answer)
+                theirs = answer.header
+                known = puts_of(theirs)
+                if not all(token in known.live or token in known.released for token in tokens):
+                    return Outcome.PENDING  # its copy has changed, or it runs a release without tokens
+                count -= len(tokens)
+                self._progress += 1
+        if count > 0:  # some rows are damaged, and this copy must stay until the member has those too
+            await self._keeper.recount(id)
+            return Outcome.PENDING
+        if is_tombstone(mine) and is_complete(theirs):
+            await self._keeper.drop(mine)
+        return Outcome.HELD
+
+    async def _pull_deletes(self, id: str, member: NodeId) -> Outcome:
+        """Record which of the puts here ``member`` knows to be deleted."""
+        for tokens in self._store.tokens.pages(LIVE, id):
+            answer = await self._batcher.ask_needed(member, Read(id, -1, tokens=tokens))
+            if not isinstance(answer, Answer):
+                return _failure(answer)
+            view = await self._keeper.view(id, tokens)
+            if view is None or answer.header is None:
+                break
+            deletes = puts_of(answer.header)
+            if deletes.has_deletes_beyond(puts_of(view)) or is_deleted(view, answer.header):
+                await self._keeper.ask([self._deletes(view, deletes)], self._me)
+        return Outcome.HELD if is_complete(await self._store.header(id)) else Outcome.PENDING
+
+    def _deletes(self, header: Header, deletes: Puts) -> Extend:
+        return Extend(tombstone(header.id, header.copies, deletes), 0, b"", [FIRST], self._context.now_ms())
+
+    async def _push_copy(self, id: str, member: NodeId, tokens: list[str]) -> Outcome:
+        """Push the data, with a header that lists ``tokens``. Raises ``StorageFault``."""
+        answer = await self._batcher.ask_needed(member, Read(id, -1, tokens=tokens))
         failures = 0
         sent = 0
         while isinstance(answer, Answer) and answer.code != FULL and failures < FAILURES_MAX:
-            mine = copy(await self._store.header(id))
+            mine = await self._keeper.view(id, tokens)
             theirs = answer.header
             if mine is None:
                 return Outcome.PENDING
             if theirs is not None and _is_obsolete(mine, theirs):
+                if mine.rest is not None:
+                    return Outcome.PENDING  # the member may lack deletes that are in the rows
                 deletes = joined(mine, theirs)
                 if deletes.has_deletes_beyond(puts_of(theirs)):  # that member must record them
-                    request = Extend(tombstone(id, mine.copies, deletes), 0, b"", [FIRST], self._context.now_ms())
-                    answer = await self._batcher.ask(member, request)
+                    answer = await self._batcher.ask(member, self._deletes(mine, deletes))
                     if not isinstance(answer, Answer) or answer.code != DONE:
                         break
                 await self._keeper.drop(mine)
                 return Outcome.HELD
-            try:
-                page = await self._page(mine, theirs)
-                if page.lines and mine.size > SMALL_BYTES and not self._context.is_linked(member):
-                    answer = await self._relay_pages(member, page)
-                else:
-                    answer = await self._batcher.ask_needed(member, page)
-            except StorageFault:
-                return Outcome.PENDING
+            page = await self._page(mine, theirs)
+            if page.lines and mine.size > SMALL_BYTES and not self._context.is_linked(member):
+                answer = await self._relay_pages(member, page)
+            else:
+                answer = await self._batcher.ask_needed(member, page)
             is_taken = isinstance(answer, Answer) and answer.code == DONE
             failures += not is_taken or page.after < sent
             sent = page.after + len(page.lines)
@@ -159,9 +225,7 @@ class Repair:
                     return Outcome.HELD
                 if rank(theirs) >= rank(mine):
                     return Outcome.HELD
-        if isinstance(answer, Answer):
-            return Outcome.REFUSED if answer.code == FULL else Outcome.PENDING
-        return Outcome.REFUSED if isinstance(answer, HandlerFailed) else Outcome.SILENT
+        return _failure(answer)
 
     async def _relay_pages(self, member: NodeId, page: Extend) -> Answer | MeshError:
         """Send ``page`` and those after it, each before the answer to the previous one, so that all hops are busy.
@@ -173,7 +237,8 @@ class Repair:
         try:
             while True:
                 after = page.after + len(page.lines)
-                if page.lines and after < mine.seq and await self._store.header(mine.id) == mine:
+                stored = await self._store.header(mine.id)
+                if page.lines and after < mine.seq and stored is not None and version(stored) == version(mine):
                     page = await self._page_after(mine, after)
                     in_flight.append(self._sending.ask(member, page, _bytes_of(page)))
                 answer = await in_flight.pop(0)
@@ -467,8 +532,15 @@ class Repair:
 def renewal(theirs: Header, mine: Header, now_ms: int) -> Extend:
     """Return a message that gives the complete blob ``theirs`` the epoch, expiry, copies and puts of ``mine``."""
     header = replace(theirs, copies=mine.copies, epoch=mine.epoch, closed_ms=mine.closed_ms, until_ms=mine.until_ms)
+    header.rest = mine.rest
     header.head = joined(theirs, mine).write(theirs.head)
     return Extend(header, theirs.seq, theirs.chain, [], now_ms)
+
+
+def _failure(answer: Answer | MeshError) -> Outcome:
+    if isinstance(answer, Answer):
+        return Outcome.REFUSED if answer.code == FULL else Outcome.PENDING
+    return Outcome.REFUSED if isinstance(answer, HandlerFailed) else Outcome.SILENT
 
 
 def _bytes_of(page: Extend) -> int:

@@ -65,6 +65,8 @@ class Scrubber:
     async def _verify_all(self, bytes_per_s: float) -> None:
         with suppress(MeshError):
             async for each in self._store.headers():
+                if each.rest is not None:
+                    await self._shard.keeper.recount(each.id)
                 await self._verify(each.id, bytes_per_s)
 
     async def _verify(self, id: str, bytes_per_s: float) -> None:

@@ -24,6 +24,18 @@ Body: TypeAlias = Annotated[bytes, Meta(max_length=256 << 10)]
 Chain: TypeAlias = Annotated[bytes, Meta(max_length=16)]
 
 
+class Rest(Struct, array_like=True, frozen=True, gc=False):
+    """A summary of the tokens that a keeper has of a blob, but that its header does not list (``token_rows.py``).
+
+    ``live`` groups the live puts by the bit length of their ``keep_ms``, which bounds its size. It has their number
+    and the longest ``keep_ms`` that the group has had. ``count`` includes the deleted puts.
+    """
+
+    live: dict[Annotated[int, Meta(ge=0, le=53)], tuple[Number, Number]] = {}
+    count: Number = 0
+    digest: Number = 0
+
+
 class Header(Struct, array_like=True, gc=False):
     """A record without its entries.
 
@@ -46,6 +58,7 @@ class Header(Struct, array_like=True, gc=False):
     until_ms: Number = 0
     size: Number = 0
     notes: dict[str, tuple[Number, Body]] = {}
+    rest: Rest | None = None
 
 
 class Line(Struct, array_like=True, frozen=True, gc=False):
@@ -94,13 +107,16 @@ class Append(Struct, array_like=True, frozen=True, tag=3, gc=False):
 class Read(Struct, array_like=True, frozen=True, tag=5, gc=False):
     """Read the record with its entries after ``after``, or without entries if that is -1.
 
-    ``watch`` is unused. ``is_single`` limits the answer to one entry.
+    ``watch`` is unused. ``is_single`` limits the answer to one entry. The header lists what is known of ``tokens``,
+    and with ``tokens_after`` the next page of live puts.
     """
 
     id: Word
     after: int
     watch: bool = False
     is_single: bool = False
+    tokens: Annotated[list[Word], Meta(max_length=1000)] = []
+    tokens_after: Annotated[str, Meta(max_length=128)] | None = None
 
 
 class Extend(Struct, array_like=True, frozen=True, tag=7, gc=False):
@@ -115,7 +131,7 @@ class Extend(Struct, array_like=True, frozen=True, tag=7, gc=False):
 
 
 class Version(Struct, array_like=True, frozen=True, gc=False):
-    """A summary of a copy, by which two keepers compare theirs. ``puts`` is ``Puts.digest``."""
+    """A summary of a copy, by which two keepers compare theirs. ``puts`` is ``log.digest``."""
 
     id: Word
     closed_ms: Number

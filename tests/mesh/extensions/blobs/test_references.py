@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import nullcontext, suppress
+from itertools import product
 from random import Random
 
 import pytest
@@ -11,10 +12,8 @@ from hypothesis import strategies as st
 
 from gossamer import BlobRef, KeepersUnreachable, UnknownBlob
 from gossamer.mesh.core.context_members import ContextMembers
-from gossamer.mesh.extensions.blobs.chunks import CHUNK_BYTES, new_token
-from gossamer.mesh.extensions.blobs.keeper import PAGE_BYTES_MAX
-from gossamer.mesh.extensions.blobs.log import FOREVER_MS
-from gossamer.mesh.extensions.blobs.puts import OVERFLOW, TOKENS_MAX, Put, Puts
+from gossamer.mesh.extensions.blobs import keeper, lookup, token_rows
+from gossamer.mesh.extensions.blobs.puts import Put, Puts
 from gossamer.mesh.extensions.blobs.wire import encode
 from gossamer.mesh.extensions.tasks.journal.values import fingerprint
 from gossamer.sim import World
@@ -39,12 +38,39 @@ def test_the_order_of_joins_does_not_matter(one: Puts, two: Puts, three: Puts) -
     assert Puts.join([Puts.join([one, two]), three]) == Puts.join([Puts.join([three, two]), one, one])
 
 
-def test_puts_beyond_the_limit_keep_the_data_and_the_head_fits_beside_a_part() -> None:
-    rng = Random(1)
-    live = {new_token(rng): Put(FOREVER_MS, FOREVER_MS, "12345678", 1 << 30) for _ in range(TOKENS_MAX + 5)}
-    puts = Puts.join([Puts(live, {new_token(rng): FOREVER_MS for _ in range(TOKENS_MAX + 5)})])
-    assert len(encode(puts.write({}))) < PAGE_BYTES_MAX - CHUNK_BYTES - 1000
-    assert [*Puts.join([puts, Puts(released=dict.fromkeys(live, 1))]).live] == [OVERFLOW]
+@pytest.fixture
+def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let a few references behave as thousands do."""
+    monkeypatch.setattr(token_rows, "HEAD_TOKENS_MAX", 2)
+    monkeypatch.setattr(token_rows, "PAGE_TOKENS", 3)
+    monkeypatch.setattr(lookup, "PAGE_TOKENS", 3)
+
+
+def test_over_a_thousand_references_are_exact_and_messages_do_not_grow(world: World, monkeypatch) -> None:
+    (only,) = world.spawn(1)
+    blobs = only.node.blobs
+    sizes = []
+    ask = keeper.Keeper.ask
+
+    async def measure(self, requests, asker):
+        answers = await ask(self, requests, asker)
+        sizes.append(len(encode([requests, answers])))
+        return answers
+
+    monkeypatch.setattr(keeper.Keeper, "ask", measure)
+    refs = [world.run(blobs.put(b"avatar" * 2)) for _ in range(1100)]
+    assert max(sizes[-100:]) < 1000
+    assert world.run(listed(only.node)) == sorted(map(str, refs))
+    sizes.clear()
+    for ref in refs:
+        assert world.run(blobs.delete(ref))
+    assert max(sizes) < 1000
+    assert not holders([only], b"avatar" * 2)
+    again = world.run(blobs.put(b"avatar" * 2))
+    for ref in (refs[0], refs[-1]):
+        with pytest.raises(UnknownBlob, match="it was deleted"):
+            world.run(blobs.get(ref))
+    assert world.run(listed(only.node)) == [str(again)]
 
 
 def test_the_data_is_removed_with_its_last_reference(world: World) -> None:
@@ -107,28 +133,47 @@ def test_the_delete_of_a_hash_spares_a_later_put_whose_clock_is_behind(
     assert world.run_in(office, office.node.blobs.get(again)) == DATA
 
 
-@pytest.mark.parametrize("seed", range(2))
-def test_no_reference_beyond_the_limit_loses_its_data(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("gossamer.mesh.extensions.blobs.puts.TOKENS_MAX", 3)
-    rng = Random(seed)
-    with World(seed=seed) as world:
-        nodes = world.spawn(3)
-        world.run_for(2.0)
-        with world.partition(nodes[:1], nodes[1:]):
-            world.run_for(10.0)
-            refs = [world.run_in(host, host.node.blobs.put(DATA)) for host in nodes * 4]
-        world.run_for(30.0)
-        rng.shuffle(refs)
-        for ref in refs:
-            blobs = rng.choice(nodes).node.blobs
-            for orphan in sorted({*world.run(listed(nodes[0].node))} - {*map(str, refs)}):
-                assert not world.run(blobs.delete(orphan))
-            assert world.run(blobs.get(ref)) == DATA
-            assert world.run(blobs.delete(ref))
-            world.run_for(rng.choice([0.0, 10.0]))
-        world.run(blobs.delete(ref.hash))
-        world.run_for(70.0)
-        assert not holders(nodes, DATA)
+@pytest.mark.usefixtures("small_pages")
+def test_a_hash_deletes_many_references_also_those_of_a_stopped_keeper(world: World) -> None:
+    office, shop = world.spawn(2)
+    world.run_for(2.0)
+    with world.partition([office], [shop]):
+        world.run_for(10.0)
+        refs = [world.run_in(host, host.node.blobs.put(DATA)) for host in [office, shop] * 8]
+    world.run_for(70.0)
+    shop.stop()
+    assert world.run_in(office, office.node.blobs.delete(refs[0].hash))
+    assert not holders([office], DATA)
+    shop.restart()
+    world.run_for(70.0)
+    assert not holders([office, shop], DATA)
+
+
+@pytest.mark.usefixtures("small_pages")
+def test_many_references_move_with_the_data(world: World) -> None:
+    (first,) = world.spawn(1)
+    refs = [world.run(first.node.blobs.put(DATA, 1)) for _ in range(12)]
+    for ref in refs[:4]:
+        world.run(first.node.blobs.delete(ref))
+    (second,) = world.spawn(1)
+    world.run_for(1.0)
+    first.stop()
+    assert world.run(listed(second.node)) == sorted(map(str, refs[4:]))
+    with pytest.raises(UnknownBlob, match="it was deleted"):
+        world.run(second.node.blobs.get(refs[0]))
+
+
+@pytest.mark.usefixtures("small_pages")
+def test_a_reference_whose_row_is_damaged_keeps_the_data_until_its_delete(world: World) -> None:
+    (only,) = world.spawn(1)
+    blobs = only.node.blobs
+    damaged, *others = (world.run(blobs.put(DATA)) for _ in range(5))
+    assert only.rot(1 << 20, lambda table, key: not key.endswith(str(damaged)[-16:].encode())) == 1
+    for ref in others:
+        assert world.run(blobs.delete(ref))
+    assert holders([only], DATA)
+    assert world.run(blobs.delete(damaged))
+    assert not holders([only], DATA)
 
 
 def test_a_put_beside_an_older_member_is_a_hash_and_outlasts_later_references(world: World, monkeypatch) -> None:
@@ -143,12 +188,13 @@ def test_a_put_beside_an_older_member_is_a_hash_and_outlasts_later_references(wo
     assert not holders([only], DATA)
 
 
-def test_a_deleted_reference_no_longer_sets_the_expiry(world: World) -> None:
+@pytest.mark.parametrize("count", [1, 40])
+def test_a_deleted_reference_no_longer_sets_the_expiry(world: World, count: int) -> None:
     nodes = world.spawn(2)
     world.run_for(1.0)
     blobs = nodes[0].node.blobs
     lasting = world.run(blobs.put(DATA))
-    brief = world.run(blobs.put(DATA, keep=20))
+    *_, brief = (world.run(blobs.put(DATA, keep=20)) for _ in range(count))
     world.run(blobs.delete(lasting))
     world.run_for(15.0)
     assert world.run(blobs.get(brief)) == DATA
@@ -162,35 +208,43 @@ def test_the_delete_of_another_reference_does_not_hide_that_the_keepers_are_offl
     world.run_for(1.0)
     anns, bobs = (world.run(script.node.blobs.put(DATA)) for _ in range(2))
     world.run(script.node.blobs.delete(anns))
-    for keeper in holders(nodes, DATA):
-        keeper.kill()
+    for host in holders(nodes, DATA):
+        host.kill()
     (third,) = [host.node for host in nodes if host.alive]
     with pytest.raises(KeepersUnreachable):
         world.run(third.blobs.get(bobs))
 
 
-@pytest.mark.parametrize("seed", range(3))
-def test_exactly_the_references_that_were_not_deleted_stay_through_partitions_and_crashes(seed: int) -> None:
+@pytest.mark.parametrize(("seed", "burst", "initial"), [*product(range(6), [4, 24], [0]), (0, 24, 1100)])
+def test_exactly_the_references_that_were_not_deleted_stay_through_partitions_and_crashes(
+    seed: int, burst: int, initial: int, request: pytest.FixtureRequest
+) -> None:
+    if seed % 3:
+        request.getfixturevalue("small_pages")
     rng = Random(seed)
     with World(seed=seed) as world:
         nodes = world.spawn(rng.randint(2, 4))
         for host in nodes:
             host.skew(rng.choice([0.0, -86_400.0, 86_400.0])).asked = False
         world.run_for(2.0)
-        live: list[BlobRef] = []
+        live = [world.run_in(host, host.node.blobs.put(DATA)) for host in rng.choices(nodes, k=initial)]
+        deleted: list[BlobRef] = []
 
         def act() -> None:
-            for _ in range(rng.randint(1, 4)):
+            delete_share = rng.choice([0.1, 0.55, 0.9])
+            for _ in range(rng.randint(1, burst)):
                 host = rng.choice([host for host in nodes if host.alive])
-                if live and rng.random() < 0.55:
+                if live and rng.random() < delete_share:
                     ref = rng.choice(live)
                     with suppress(KeepersUnreachable):
                         world.run_in(host, host.node.blobs.delete(ref))
                         live.remove(ref)
+                        deleted.append(ref)
                 else:
                     live.append(world.run_in(host, host.node.blobs.put(DATA, rng.randint(1, 3))))
 
         for _ in range(3):
+            act()
             away, *others = rng.sample(nodes, len(nodes))
             if rng.random() < 0.5:
                 with world.partition([away], others):
@@ -205,6 +259,9 @@ def test_exactly_the_references_that_were_not_deleted_stay_through_partitions_an
         world.run_for(70.0)
         for host in nodes:
             assert world.run(listed(host.node)) == sorted(map(str, live))
+        for ref in deleted:
+            with pytest.raises(UnknownBlob):
+                world.run(rng.choice(nodes).node.blobs.get(ref))
         for ref in live:
             assert holders(nodes, DATA)
             assert world.run(nodes[0].node.blobs.get(ref)) == DATA
