@@ -422,6 +422,8 @@ class Keeper:
         before = None if mine is None else copy(mine)
         if mine is None:
             mine = Header(theirs.kind, id, theirs.copies)
+            if theirs.rest is not None and id in self._store.damaged:
+                mine.rest = await self._store.tokens.recount(id)  # the rows have outlasted their header
         had = mine.seq
         is_better = rank(theirs) > rank(mine) and not is_complete(mine)
         if is_better:

@@ -17,7 +17,7 @@ from gossamer.mesh.extensions.blobs.puts import Put, Puts
 from gossamer.mesh.extensions.blobs.wire import encode
 from gossamer.mesh.extensions.tasks.journal.values import fingerprint
 from gossamer.sim import World
-from tests.mesh.extensions.blobs.disks import holders, noise
+from tests.mesh.extensions.blobs.disks import HEADER, damage, holders, is_sound, noise
 from tests.mesh.extensions.blobs.test_delete import listed
 
 DATA = noise(1)
@@ -176,6 +176,21 @@ def test_a_reference_whose_row_is_damaged_keeps_the_data_until_its_delete(world:
     assert not holders([only], DATA)
 
 
+@pytest.mark.usefixtures("small_pages")
+def test_a_restored_header_has_its_references_at_once(world: World) -> None:
+    one, two = world.spawn(2)
+    world.run_for(1.0)
+    refs = [world.run(one.node.blobs.put(DATA)) for _ in range(8)]
+    damage(one, refs[0], HEADER)
+    assert world.run(one.node.blobs.get(refs[0])) == DATA
+    for _ in range(100):
+        if not is_sound(one):
+            world.run_for(0.05)
+    two.kill()
+    world.run_for(20.0)
+    assert world.run(listed(one.node)) == sorted(map(str, refs))
+
+
 def test_a_put_beside_an_older_member_is_a_hash_and_outlasts_later_references(world: World, monkeypatch) -> None:
     (only,) = world.spawn(1)
     with monkeypatch.context() as patch:
@@ -263,7 +278,8 @@ def test_exactly_the_references_that_were_not_deleted_stay_through_partitions_an
             with pytest.raises(UnknownBlob):
                 world.run(rng.choice(nodes).node.blobs.get(ref))
         for ref in live:
-            assert holders(nodes, DATA)
+            if ref is live[-1]:  # removed data cannot return, so this covers the earlier ones
+                assert holders(nodes, DATA)
             assert world.run(nodes[0].node.blobs.get(ref)) == DATA
             assert world.run(rng.choice(nodes).node.blobs.delete(ref))
         world.run_for(5.0)
