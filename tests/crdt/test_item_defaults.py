@@ -8,6 +8,7 @@ from typing import Annotated
 import pytest
 
 from gossamer.crdt import Counter, Document, Text
+from tests import inside
 
 
 @dataclass
@@ -210,5 +211,5 @@ def test_the_marks_of_a_queue_do_not_grow():
         with doc.table("orders", Order).edit("o") as order:
             order.lines[-1].count += 1
             del order.lines[0]
-    marks = doc._root.children["$gossamer/orders"].value(doc.actors)["parts"]["o"]["items"]
+    marks = inside.root(doc).children["$gossamer/orders"].value(doc.actors)["parts"]["o"]["items"]
     assert len(marks) == 4  # for each of two items, that of its insertion and its own
