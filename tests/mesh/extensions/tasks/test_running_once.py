@@ -146,6 +146,24 @@ def test_the_undo_waits_for_an_hour_at_most(trips, end):
     assert trips.settle(task)[1] == ["-flight"]
 
 
+@pytest.mark.parametrize("end", ["retire", "restart"])
+def test_the_undo_waits_no_longer_for_a_silent_worker_that_is_retired_or_restarted(trips, end):
+    async def trip(ctx: TaskContext):
+        await ctx.undo("flight", "release", {"item": "flight"})
+        await ctx.once("flight", trips.book, "flight", HOUR_S)
+
+    task = trips.start(trip)
+    trips.worker.crash()
+    trips.world.run(task.cancel())
+    trips.world.run_for(300)
+    assert trips.ledger == []
+    if end == "retire":
+        trips.desk.node.retire("worker")
+    else:
+        trips.worker.restart()
+    assert trips.settle(task) == ("canceled", ["-flight"])
+
+
 def test_an_owner_that_has_never_recorded_its_start_is_not_awaited():
     status = Status("trip")
     apply_entry(status, Started(at_ms=7, cause="timeout", epoch=1, node="successor"))
