@@ -101,13 +101,14 @@ class RunningAttempt:
         # The function.
         self.main: asyncio.Task[Any] | None = None  # the asyncio task that calls the function
         self.is_plain = False  # the function is synchronous, and runs in a thread
-        self.scheduler = Scheduler(status.id)
+        self.scheduler = Scheduler()
         self._scope = Scope(self.scheduler, "", listener=self)
         self._context = copy_context()
 
         # Its operations.
         self.branches: dict[Operation, asyncio.Task[Any]] = {}  # the open operations, each with its caller
         self.activity = Activity()
+        self.in_threads: set[str] = set()  # the plain steps that are running
         self.leases: Leases | None = None  # from the first lock that the function asks for
         self.quotas: QuotaBlocks | None = None  # from its first use of a quota
         self.state = StateRecorder(own)
@@ -247,13 +248,11 @@ class RunningAttempt:
     ) -> Any:
         """Call the function of the step ``name``, or that of the task if ``name`` is empty."""
         thread_ends: list[asyncio.Future[None]] = []
-        stopwatch = self.scheduler.stopwatch
 
         def on_thread(ended: asyncio.Future[None]) -> None:
             thread_ends.append(ended)
-            if name:
-                stopwatch.in_threads[name] = None
-                ended.add_done_callback(lambda _: stopwatch.in_threads.pop(name, None))
+            self.in_threads.add(name)
+            ended.add_done_callback(lambda _: self.in_threads.discard(name))
 
         def on_awaitable() -> None:
             self.is_plain = False  # it is async after all, as under a plain decorator
@@ -264,8 +263,7 @@ class RunningAttempt:
         jobs = ExecutorJobs(lambda: self.status.is_in_saga or bool(self.leases or self.quotas))
         token = JOBS.set(jobs)
         try:
-            work = threads.call(function, arguments, named, on_thread, None if name else on_awaitable)
-            return await stopwatch.timed(name, work)
+            return await threads.call(function, arguments, named, on_thread, None if name else on_awaitable)
         except (Exception, asyncio.CancelledError):
             # No undo or next holder of a lock may overtake these jobs, which may outlast the step's own thread.
             for job in jobs.running:

@@ -147,7 +147,7 @@ class Cleanup:
 
     def _warn_of_running_steps(self) -> None:
         """Name the steps of a saga that have used up their grace. The undos still wait for those in threads."""
-        in_threads = self._attempt.scheduler.stopwatch.in_threads
+        in_threads = self._attempt.in_threads
         if names := shown_names(name for name in self._running_steps() if name not in in_threads):
             text = (
                 "the step %s of the task %s is interrupted after %g s, so a request that it sent may arrive after "

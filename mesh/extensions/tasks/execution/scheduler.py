@@ -22,7 +22,6 @@ from typing import Any, Protocol
 
 from gossamer.mesh.base.own_code import is_own_code
 from gossamer.mesh.core.executor_jobs import report_jobs
-from gossamer.mesh.extensions.tasks.execution.blocked_loop import Stopwatch
 from gossamer.mesh.extensions.tasks.execution.pace import FunctionClock, TimerStart
 from gossamer.transport.tasks import OBSERVER, unobserved_context
 
@@ -115,10 +114,9 @@ def _observer_in(context: Context | None) -> Observer | None:
 class Scheduler:
     """Follows all scopes of one attempt. It is also the observer of their calls of the context."""
 
-    def __init__(self, task_id: str) -> None:
+    def __init__(self) -> None:
         self.loop = asyncio.get_running_loop()
         self.hooks = LoopHooks.of(self.loop)
-        self.stopwatch = Stopwatch(task_id, self.loop.time)
         self._context = unobserved_context()
         self._waiting: deque[Callable[[], object]] = deque()
         self._is_probing = False
@@ -224,7 +222,7 @@ class Scope:
     def on_task(self, create: Callable[..., asyncio.Task[Any]], work: Any, options: Any) -> asyncio.Task[Any]:
         if self._is_closed or not asyncio.iscoroutine(work):
             return create(work, **options)
-        branch = create(self.scheduler.stopwatch.timed(self.step, work), **options)
+        branch = create(work, **options)
         self.branches[branch] = next(self._branch_numbers)
         branch.add_done_callback(self.branches.pop)
         if sys.exception() is not None or asyncio.current_task(self.scheduler.loop) in self.handlers:

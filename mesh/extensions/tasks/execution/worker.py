@@ -21,7 +21,6 @@ from gossamer.mesh.core.node import CoreNode
 from gossamer.mesh.extensions.agents.runner import Runner
 from gossamer.mesh.extensions.agents.task_function import TaskFunction, choose
 from gossamer.mesh.extensions.records.wire import Header, decode_row
-from gossamer.mesh.extensions.tasks.execution.blocked_loop import log_plain_steps
 from gossamer.mesh.extensions.tasks.execution.children import EngineAccess
 from gossamer.mesh.extensions.tasks.execution.ownership import ONCE_S, Ownership
 from gossamer.mesh.extensions.tasks.execution.run import TaskRun
@@ -44,7 +43,6 @@ from gossamer.mesh.extensions.tasks.journal.wire import (
 from gossamer.mesh.extensions.tasks.scheduling.slots import Slots
 from gossamer.mesh.extensions.tasks.store.key_settlement import KeySettlement
 from gossamer.mesh.messaging.content.received import Request
-from gossamer.mesh.protocol.facts import EventLoopBlocked, Fact
 from gossamer.transport.base import Timer
 from gossamer.transport.identity import NodeId
 
@@ -97,7 +95,6 @@ class Worker:
         self._is_stopping = False
         self._members_timer: Timer | None = None
         self._unsubscribe = context.on_members(self._on_members)
-        self._stop_observing = context.observe(self._on_event)
         context.serve(OFFER, self._on_offer)
         context.serve(HELD, self._on_held)
         context.serve(RUNNING, self._on_running)
@@ -351,12 +348,6 @@ class Worker:
             if has_silent_member:
                 run.on_keeper_down()
 
-    def _on_event(self, event: Fact) -> None:
-        # A loop that has computed for most of the time was not waiting for the interpreter lock.
-        if isinstance(event, EventLoopBlocked) and event.busy_ms < event.for_ms / 2:
-            attempts = [run.attempt for run in self.runs.values() if run.attempt is not None]
-            log_plain_steps((attempt.scheduler.stopwatch for attempt in attempts), event.for_ms / 1000)
-
     # -- stopping ----------------------------------------------------------------------------------------------------
 
     def drain(self) -> None:
@@ -398,7 +389,6 @@ class Worker:
     def close(self) -> None:
         """Cancel the remaining runs, and record nothing. Other nodes continue their tasks."""
         self._unsubscribe()
-        self._stop_observing()
         if self._members_timer is not None:
             self._members_timer.cancel()
         for run in self.runs.values():
