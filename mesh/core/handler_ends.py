@@ -99,25 +99,29 @@ def watch_handlers(context: Context, node: NodeId, task_id: str, *, is_once: boo
     return start_later(watch(), "end of a call")
 
 
-async def wait_for_handlers(context: Context, node: NodeId, task_id: str, limit_s: float) -> None:
-    """Wait at most ``limit_s`` until the task's work on ``node`` is known to have ended. Raises ``Closed``."""
+async def wait_for_handlers(
+    context: Context, node: NodeId, task_id: str, limit_s: float, request: str = CALL_END
+) -> None:
+    """Wait at most ``limit_s`` until the task's work on ``node`` is known to have ended. Raises ``Closed``.
+
+    ``request`` asks for that work. It is repeated until its answer is empty.
+    """
     backoff = Backoff(AGAIN_S, AGAIN_MAX_S, context.rng("backoff"))
     with suppress(TimeoutError):
         async with asyncio.timeout(limit_s):
-            while await _may_serve(context, node, task_id):
+            while await _may_serve(context, node, task_id, request):
                 with Upkeep():
                     await asyncio.sleep(backoff.next_s())
 
 
-async def _may_serve(context: Context, node: NodeId, task_id: str) -> bool:
-    """Return False when ``node`` works on no request of the task, or if it cannot tell because it runs 0.8."""
+async def _may_serve(context: Context, node: NodeId, task_id: str, request: str) -> bool:
+    """Return False when ``node`` does no work of the task, or does not serve ``request``, as one of 0.8 may not."""
     peer = context.peers.get(node)
     if context.members.is_retired(node) or (peer is not None and peer.has_ended):
         return False
     try:
-        await context.request(node, CALL_END, task_id, timeout=WAIT_S)
+        return bool(await context.request(node, request, task_id, timeout=WAIT_S))
     except Closed:
         raise
     except MeshError as error:
         return not isinstance(error, NoHandler)
-    return False

@@ -25,6 +25,7 @@ from gossamer.mesh.extensions.tasks.journal.errors import TaskFailed, TaskOver, 
 from gossamer.mesh.extensions.tasks.journal.interface import TaskJournal
 from gossamer.mesh.extensions.tasks.journal.status import Status
 from gossamer.mesh.extensions.tasks.journal.submission import Submission
+from gossamer.mesh.extensions.tasks.journal.wire import RUNNING
 from gossamer.transport.backoff import Backoff
 from gossamer.transport.identity import NodeId
 from gossamer.transport.upkeep import Upkeep
@@ -111,7 +112,8 @@ async def _cancel(handle: TaskHandle, undo: UndoRecorded, by: str) -> UndoEnded:
 async def _wait_for_effects(engine: Engine, parent: Status) -> None:
     """Return when ``parent`` and the tasks below it can have no effect any more. Its end has canceled the open ones."""
     for owner, at_ms in parent.owner.silent_at:
-        await _wait_for_owner(engine, NodeId.parse(owner), parent.id, await _left_s(engine, at_ms))
+        left_s = await _left_s(engine, at_ms)
+        await wait_for_handlers(engine.context, NodeId.parse(owner), parent.id, left_s, RUNNING)
     for node in dict.fromkeys(chain(*parent.undos.reached.values())):
         left_s = await _left_s(engine, parent.ended_ms or 0)
         await wait_for_handlers(engine.context.root, NodeId.parse(node), parent.id, left_s)
@@ -125,16 +127,6 @@ async def _wait_for_effects(engine: Engine, parent: Status) -> None:
 async def _left_s(engine: Engine, since_ms: int) -> float:
     """Return how much longer to wait for another node, if the wait began at ``since_ms``."""
     return OTHER_NODE_S - max(0, await engine.store.records.clock.now_ms() - since_ms) / 1000
-
-
-async def _wait_for_owner(engine: Engine, owner: NodeId, task_id: str, limit_s: float) -> None:
-    backoff = Backoff(POLL_S, POLL_MAX_S, engine.context.rng(BACKOFF_STREAM))
-    with suppress(TimeoutError):
-        async with asyncio.timeout(limit_s):
-            while await engine.worker.may_work_on(owner, task_id):
-                # No event reports the end of work on another node.
-                with Upkeep():
-                    await asyncio.sleep(backoff.next_s())
 
 
 async def _at_rest(engine: Engine, child: Child) -> Status:

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from gossamer.mesh.base.errors import MeshError, NoHandler
+from gossamer.mesh.base.errors import MeshError
 from gossamer.mesh.base.loggers import escaping_logger
 from gossamer.mesh.base.waits import wait_for_event
 from gossamer.mesh.core.extension import Context
@@ -239,20 +239,6 @@ class Worker:
                 if not steps and (own.onces or own.threads):
                     steps.append(RunningStep("function", "", None, None, ""))
         return msgspec.to_builtins(steps)
-
-    async def may_work_on(self, node: NodeId, task_id: str) -> bool:
-        """Return False if that former owner of the task is known to run none of its code."""
-        context = self._context
-        peer = context.peers.get(node)
-        if context.members.is_retired(node):
-            return False
-        if node != context.id and (peer is None or not peer.is_present):
-            return peer is None or (peer.state != "left" and peer.cause != "closed")
-        try:
-            return bool(await context.request(node, RUNNING, task_id, timeout=ANSWER_S))
-        except MeshError as error:
-            # A node that has restarted without the tasks extension runs nothing.
-            return not isinstance(error, NoHandler)
 
     # -- slots -------------------------------------------------------------------------------------------------------
 
