@@ -40,6 +40,7 @@ from gossamer.transport.tasks import cancel_and_wait
 from gossamer.transport.upkeep import Upkeep
 
 TaskId: TypeAlias = Annotated[str, Meta(min_length=1, max_length=256)]
+Want: TypeAlias = Literal["pause", "resume", "cancel", "retry", "accept"]
 By: TypeAlias = Annotated[str, Meta(max_length=256)]
 
 TREE_MAX = 200  # descendants that are read for one answer
@@ -192,19 +193,25 @@ class TaskShow(ControlQuery, frozen=True, tag="task-show"):
 
 
 class TaskCommand(OneTaskChange, frozen=True, tag="task-wish"):
-    """Pause, resume, cancel or retry a task."""
+    """Pause, resume, cancel or retry a task, or accept that a held one continues with the code that its nodes have."""
 
-    want: Literal["pause", "resume", "cancel", "retry"]
+    want: Want
     by: By = ""
     force: bool = False  # applies to a cancel
+    from_step: str | None = None  # applies to a retry
 
     async def apply(self, tasks: Tasks, node: Members) -> Any:
         task = await find_task(tasks, self.id)
+        if self.want == "retry":
+            await task.retry(self.by, from_step=self.from_step)
+            return {**task_fields(node, task), "warning": task.known.call_records.retry_warning()}
         if self.want == "cancel":
             await task.cancel(self.by, force=self.force)
+        elif self.want == "accept":
+            await task.resolve(accept=True, by=self.by)
         else:
             await getattr(task, self.want)(self.by)
-        return _retried_fields(node, task) if self.want == "retry" else task_fields(node, task)
+        return task_fields(node, task)
 
 
 class TaskBatch(TaskChange, frozen=True, tag="task-batch"):
@@ -217,7 +224,7 @@ class TaskBatch(TaskChange, frozen=True, tag="task-batch"):
     right = "reader"
 
     ids: Annotated[tuple[TaskId, ...], Meta(max_length=BATCH_MAX)]
-    want: Literal["pause", "resume", "cancel", "retry", "accept"]
+    want: Want
     by: By = ""
     force: bool = False  # applies to a cancel
     from_step: str | None = None  # applies to a retry
@@ -239,20 +246,13 @@ class TaskBatch(TaskChange, frozen=True, tag="task-batch"):
 
         return await self._for_each(as_caller)
 
-    def _change(self, id: str) -> TaskChange:
-        if self.want == "accept":
-            return TaskAccept(id, self.by)
-        if self.want == "retry" and self.from_step is not None:
-            return TaskRetryFrom(id, self.from_step, self.by)
-        return TaskCommand(id, self.want, self.by, self.force)
-
     async def _for_each(self, make: Callable[[TaskChange], Awaitable[Any]]) -> list[dict[str, str]]:
         turns = asyncio.Semaphore(AT_ONCE)
 
         async def outcome_of(id: str) -> dict[str, str]:
             try:
                 async with turns:
-                    changed = await make(self._change(id))
+                    changed = await make(TaskCommand(id, self.want, self.by, self.force, self.from_step))
             except (MeshError, ValueError) as failed:
                 # A failed task that cannot be retried any more still needs attention.
                 is_needless = isinstance(failed, TaskOver) and (self.want, failed.state) != ("retry", "failed")
@@ -302,29 +302,6 @@ class TaskResolve(OneTaskChange, frozen=True, tag="task-resolve"):
         task = await find_task(tasks, self.id)
         await task.resolve(self.step, self.result, run_again=self.run_again, by=self.by)
         return task_fields(node, task)
-
-
-class TaskAccept(OneTaskChange, frozen=True, tag="task-accept"):
-    """Let a held task continue with the code that its nodes have."""
-
-    by: By = ""
-
-    async def apply(self, tasks: Tasks, node: Members) -> Any:
-        task = await find_task(tasks, self.id)
-        await task.resolve(accept=True, by=self.by)
-        return task_fields(node, task)
-
-
-class TaskRetryFrom(OneTaskChange, frozen=True, tag="task-retry-from"):
-    """Retry a failed task from one of its steps."""
-
-    step: str
-    by: By = ""
-
-    async def apply(self, tasks: Tasks, node: Members) -> Any:
-        task = await find_task(tasks, self.id)
-        await task.retry(self.by, from_step=self.step)
-        return _retried_fields(node, task)
 
 
 class TaskWatch(ControlQuery, ControlStream, frozen=True, tag="task-watch"):
@@ -513,10 +490,6 @@ async def task_need(node: CoreNode, id: str, access: Access, *, is_prefix: bool 
 
 def _is_held(status: Status) -> bool:
     return status.is_restored or bool(status.call_records.hold)
-
-
-def _retried_fields(node: Members, task: TaskHandle) -> dict[str, Any]:
-    return {**task_fields(node, task), "warning": task.known.call_records.retry_warning()}
 
 
 def task_fields(node: Members, task: TaskHandle) -> dict[str, Any]:

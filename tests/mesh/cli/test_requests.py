@@ -34,7 +34,7 @@ ALLOWED = {
     "by its fields": """preview*
         get* keys* text* dump* digest* watch space-content* space-value* call call-stream explain-call*
         task-submit task-show* task-wish task-answer task-signal
-        task-accept task-retry-from task-resolve task-watch* client-plan* client-submit client-read*
+        task-resolve task-watch* client-plan* client-submit client-read*
         client-load* client-note* client-command* export table-export
         table-get* table-changed* table-select* table-watch table-put table-add table-delete table-save table-revert
         table-batch table-get-many* table-expire table-lacking* table-fill table-clear table-defaults

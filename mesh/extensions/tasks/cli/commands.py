@@ -393,7 +393,7 @@ def resolve(
             raise click.UsageError("--accept continues a held task, and takes neither --result nor --run-again")
         if is_for_many:
             return _command_many("accept", (), selection, by, target)
-        found = target.ask("task-accept", id=id, by=by)
+        found = target.ask("task-wish", id=id, want="accept", by=by)
         target.out.value(found, "the task continues with the code that its nodes have")
         return 0
     if is_for_many:
@@ -427,10 +427,7 @@ def retry(ids: tuple[str, ...], from_step: str | None, by: str, target: Target, 
     if _is_for_many(ids, selection):
         return _command_many("retry", ids, selection, by, target, from_step=from_step)
     (id,) = ids
-    if from_step is None:
-        found = target.ask("task-wish", id=id, want="retry", by=by)
-    else:
-        found = target.ask("task-retry-from", id=id, step=from_step, by=by)
+    found = target.ask("task-wish", id=id, want="retry", by=by, from_step=from_step)
     if warning := found.pop("warning", ""):
         complain(warning)
     target.out.value(found, "it will be retried")

@@ -39,7 +39,7 @@ function Held({ task }) {
     <div class="body">
       <p>${task.reason}</p>
       <div class="buttons">
-        <${WriteButton} isBusy=${action.isBusy} onClick=${() => action.run("task-accept", { id: task.id })}>Accept and continue<//>
+        <${WriteButton} isBusy=${action.isBusy} onClick=${() => action.run("task-wish", { id: task.id, want: "accept" })}>Accept and continue<//>
         <span class="hint">${ACCEPT_WARNING}</span>
       </div>
       <${Problem} error=${action.error} />
