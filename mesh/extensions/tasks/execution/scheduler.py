@@ -38,8 +38,8 @@ class Observer(Protocol):
     ) -> asyncio.TimerHandle | None:
         """Start the timer, or return None to leave that to the loop."""
 
-    def on_task(self, create: Callable[..., asyncio.Task[Any]], work: Any, options: Any) -> asyncio.Task[Any]:
-        """Return ``create(work, **options)``."""
+    def on_task(self, branch: asyncio.Task[Any]) -> None:
+        """Note that an asyncio task was created."""
 
     def on_callback(self) -> None:
         """Note that a callback has become ready."""
@@ -100,10 +100,11 @@ class LoopHooks:
         return handle or self._loop_call_later(delay, callback, *args, context=context)
 
     def _create_task(self, coro: Coroutine[Any, Any, Any], **options: Any) -> asyncio.Task[Any]:
+        task = self._loop_create_task(coro, **options)
         observer = _observer_in(options.get("context"))
-        if observer is None:
-            return self._loop_create_task(coro, **options)
-        return observer.on_task(self._loop_create_task, coro, options)
+        if observer is not None:
+            observer.on_task(task)
+        return task
 
 
 def _observer_in(context: Context | None) -> Observer | None:
@@ -126,8 +127,8 @@ class Scheduler:
     def on_timer(self, *_: Any) -> None:
         """Leave the timer to the loop: inside a call of the context it is the engine's."""
 
-    def on_task(self, create: Callable[..., asyncio.Task[Any]], work: Any, options: Any) -> asyncio.Task[Any]:
-        return create(work, **options)
+    def on_task(self, branch: asyncio.Task[Any]) -> None:
+        """Ignore it, for the same reason."""
 
     def on_callback(self) -> None:
         self._is_active = True
@@ -219,16 +220,14 @@ class Scope:
         if self.listener is not None:
             self.scheduler.on_callback()
 
-    def on_task(self, create: Callable[..., asyncio.Task[Any]], work: Any, options: Any) -> asyncio.Task[Any]:
-        if self._is_closed or not asyncio.iscoroutine(work):
-            return create(work, **options)
-        branch = create(work, **options)
+    def on_task(self, branch: asyncio.Task[Any]) -> None:
+        if self._is_closed:
+            return
         self.branches[branch] = next(self._branch_numbers)
         branch.add_done_callback(self.branches.pop)
         if sys.exception() is not None or asyncio.current_task(self.scheduler.loop) in self.handlers:
             self.handlers.add(branch)
             branch.add_done_callback(self.handlers.discard)
-        return branch
 
     def on_timer(
         self, when: float, delay: float, callback: Callable[..., object], arguments: Any, context: Context | None
