@@ -10,6 +10,7 @@ then removed, and only the edits that were made to it remain.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import suppress
 from itertools import groupby
 from typing import Any, Literal
@@ -38,8 +39,8 @@ class DefaultCopy(msgspec.Struct, array_like=True):
     """The record of one expansion, as stored in a mark."""
 
     path: tuple[str | Name, ...]
-    kind: Literal["list", "set", "set-remove-wins", "text", "counter"]
-    value: list[Any] | str | int
+    kind: Literal["list", "set", "set-remove-wins", "text", "counter", "map"]
+    value: list[Any] | str | int  # of a map, only its keys
     runs: list[tuple[int, int]]  # the sequence number and count of elements of each operation that wrote ``value``
     # The dot that wrote the mark. These fields are not stored, but filled in after decoding.
     actor: str = ""
@@ -52,6 +53,8 @@ class DefaultCopy(msgspec.Struct, array_like=True):
     @property
     def is_sound(self) -> bool:
         """Whether the fields are consistent with each other. The mark may come from a faulty peer."""
+        if self.kind == "map":
+            return type(self.value) is list and all(type(key) is str for key in self.value)
         has_type = type(self.value) is {"text": str, "counter": int}.get(self.kind, list)
         return has_type and sum(max(count, 0) for _, count in self.runs) == len(self.elements)
 
@@ -84,6 +87,11 @@ def add_copy(doc: DocumentWriter, path: Keys, kind: str, value: Value) -> None:
     runs = _fill(doc, HANDLES[kind](doc, path), value)
     delete(doc, mark_of(path, "removed"))
     assign(doc, mark_of(path, "copies"), [plain_path(path), kind, value, runs])
+
+
+def mark_map_copy(doc: DocumentWriter, path: Keys, keys: Iterable[str]) -> None:
+    """Record the keys of a map that was just expanded, where no other mark would keep a deleted one from returning."""
+    assign(doc, mark_of(path, "copies"), [plain_path(path), "map", sorted(keys), []])
 
 
 def _fill(doc: DocumentWriter, handle: Any, value: Value) -> list[list[int]]:

@@ -24,7 +24,7 @@ from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK
 from gossamer.crdt.core.errors import TypeClash
 from gossamer.crdt.core.hlc import DEFAULT_STAMP
 from gossamer.crdt.core.marks import key_for
-from gossamer.crdt.core.path import Name, Route, as_wire
+from gossamer.crdt.core.path import Name, Route, as_wire, below
 from gossamer.crdt.core.value import Value, canonical
 from gossamer.crdt.defaults.copies import DefaultCopy
 from gossamer.crdt.defaults.marks import Keys, mark_of, withdraw
@@ -37,7 +37,7 @@ from gossamer.crdt.types.elements import names_in, remove_at
 from gossamer.crdt.types.handle import HANDLES
 from gossamer.crdt.types.map import Delete, MapStore, delete
 from gossamer.crdt.types.objects import Map
-from gossamer.crdt.types.register import RegisterStore, assign
+from gossamer.crdt.types.register import RegisterStore, assign, is_weak
 from gossamer.crdt.types.text import Text
 
 SETS = ("set", "set-remove-wins")
@@ -57,6 +57,19 @@ def merge(doc: DocumentWriter, copies: list[DefaultCopy]) -> None:
     older_values = [copy.value for copy in copies[: copies.index(own)]]
     if own.kind == "text" or own.value in older_values:
         _withdraw(doc, own)
+
+
+def merge_maps(doc: DocumentWriter, copies: list[DefaultCopy]) -> None:
+    """Delete the keys that the program has deleted from one copy, and that another copy still has."""
+    for copy in copies:
+        author = doc.actors.indices[copy.actor]
+        for key in copy.elements:
+            place = below(copy.path, key)
+            store = doc.find(place, RegisterStore)
+            if store is None or not is_weak(store):
+                continue  # a write that is no copy is the program's, and stays
+            if all(dot & INDEX_MASK != author for dot in store.dots()):
+                delete(doc, place)
 
 
 def discard(doc: DocumentWriter, copies: list[DefaultCopy]) -> None:

@@ -36,6 +36,8 @@ def reconcile(doc: DocumentWriter, is_local: bool) -> None:
                         continue
                     if copies[0].kind == "counter":
                         duplicates.subtract(doc, surplus(doc, mark))
+                    elif copies[0].kind == "map":
+                        duplicates.merge_maps(doc, copies)
                     elif is_void(mark):
                         duplicates.discard(doc, copies)
                     else:

@@ -22,7 +22,7 @@ import msgspec
 from gossamer.crdt.core.marks import PARTS, TABLE_MARKS, key_for
 from gossamer.crdt.core.path import Name, Route, below
 from gossamer.crdt.core.value import Value
-from gossamer.crdt.defaults.copies import excess
+from gossamer.crdt.defaults.copies import excess, mark_map_copy
 from gossamer.crdt.defaults.marks import Keys, mark_of
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.tables.shape import ItemDefault, Shape
@@ -150,6 +150,8 @@ class ItemMarks:
             return
         if not shape.fields:
             self._doc.expand(place, shape.kind, default)
+            if shape.kind == "map" and default:
+                mark_map_copy(self._doc, place, default)
             return
         parts = [key for key, entry in default.items() if shape.at(key).kind_for(entry) != "register"]
         self._doc.expand(place, "map", {key: entry for key, entry in default.items() if key not in parts})

@@ -177,6 +177,43 @@ def test_a_default_that_one_replica_empties_does_not_return_with_the_first_edit_
         assert doc.table("orders", Order)["o"].lines[0] == Line("tea", tags=["x"], sizes={"x"}, count=1)
 
 
+@dataclass
+class OldCart:
+    lines: list[OldLine]
+
+
+@dataclass
+class PricedLine(OldLine):
+    fees: dict[str, int] = field(default_factory=lambda: {"a": 1, "b": 2, "c": 3})
+
+
+@dataclass
+class Cart:
+    lines: list[PricedLine]
+    fees: dict[str, int] = field(default_factory=lambda: {"a": 1, "b": 2, "c": 3})
+
+
+@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("owner", [lambda cart: cart, lambda cart: cart.lines[0]], ids=["record", "item"])
+def test_concurrent_first_edits_of_an_added_dict_all_count(owner, seed):
+    rng = Random(seed)
+    docs = [Document(name) for name in "xyz"]
+    docs[0].table("carts", OldCart)["c"] = OldCart([OldLine("tea")])
+    sync(*docs)
+    expected = {"a": 1, "b": 2, "c": 3}
+    for doc, key in zip(docs, rng.sample("abcd", 3), strict=True):
+        for value in rng.choices([None, None, 7, 8], k=rng.randint(1, 3)):
+            with doc.table("carts", Cart).edit("c") as cart:
+                for fees in (owner(cart).fees, expected):
+                    if value is None:
+                        fees.pop(key, None)
+                    else:
+                        fees[key] = value
+    sync(*rng.sample(docs, 3))
+    for doc in docs:
+        assert owner(doc.table("carts", Cart)["c"]).fees == expected
+
+
 def test_a_removal_wins_over_a_concurrent_first_edit():
     one, other = replicas()
     for doc in (one, other):
