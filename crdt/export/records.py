@@ -13,9 +13,9 @@ from gossamer.crdt.core.marks import PARTS, RECORDS, TABLE_MARKS, key_for
 from gossamer.crdt.core.path import Name
 from gossamer.crdt.defaults.marks import Keys, shown_at
 from gossamer.crdt.engine.writer import DocumentWriter
-from gossamer.crdt.export.content import NIL, Content, content_of, fingerprint
+from gossamer.crdt.export.content import DEFAULT, NIL, Content, content_of, fingerprint
 from gossamer.crdt.export.writes import delete_key, finish, write_key
-from gossamer.crdt.tables.item_marks import Fields, ItemMarks
+from gossamer.crdt.tables.item_marks import Fields, ItemMarks, has_items
 from gossamer.crdt.tables.reading import ABSENT, CHANGED, Kind, StoredRecord
 from gossamer.crdt.tables.trash import deletion_of, has_trash, trash_records, undelete_record
 from gossamer.crdt.tables.writing import created_part, remove_remnants
@@ -104,6 +104,8 @@ def _fields(stored: StoredRecord, store: MapStore, above: Keys) -> Content:
             continue
         field = _fields(stored, shown, path) if type(shown) is MapStore else content_of(shown, stored.doc.actors)
         field = Content(field.kind, stored.without_remnants(shown, path, field.value))
+        if type(shown) is RegisterStore and stored.has_whole_items(path) and has_items(shown.value(stored.doc.actors)):
+            field = Content(DEFAULT, field.value)  # as an ordinary write, it would show what its items lack as empty
         if not field.is_empty:
             fields[key] = field
     return Content("map", fields)

@@ -22,7 +22,7 @@ _TIME_MS_MAX = (datetime.max.replace(tzinfo=UTC) - _EPOCH) // timedelta(millisec
 class _Extras:
     """Private attributes of a change. They are not dataclass fields, so that programs can convert a change to JSON."""
 
-    __slots__ = ("_deleted", "_new_error", "_old_error")
+    __slots__ = ("_new_error", "_old_error", "_stored_old")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -78,8 +78,8 @@ def record_change(model: Model, plain: PlainChange) -> RecordChange[Record]:
     change = RecordChange(id=plain.id, old=old, new=new, member=plain.member, local=plain.local)
     object.__setattr__(change, "_old_error", old_error)
     object.__setattr__(change, "_new_error", new_error)
-    if plain.new is ABSENT and old is not None:
-        object.__setattr__(change, "_deleted", plain.old)  # with the fields that the model does not know
+    if old is not None:
+        object.__setattr__(change, "_stored_old", plain.old)  # with the fields that the model does not know
     return change
 
 

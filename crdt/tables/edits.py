@@ -20,7 +20,7 @@ from gossamer.crdt.core.value import Value, canonical
 from gossamer.crdt.defaults.marks import Keys
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.sequence.nested import ListStore
-from gossamer.crdt.tables.item_marks import LACKS, gain_field
+from gossamer.crdt.tables.item_marks import LACKS, gain_field, without_lacking
 from gossamer.crdt.tables.matching import Matches, field_of, match_by, match_items, without_renamed
 from gossamer.crdt.tables.merging import merged_value, rebased_list
 from gossamer.crdt.tables.model import Sources
@@ -206,16 +206,17 @@ def _edit_item(item: Map, shape: Shape, old: dict[str, Value], new: dict[str, Va
             else:
                 is_new = is_converted or shape.at(key).kind_for(old.get(key)) != kind
                 shown = current.get(key) if type(current) is dict and not is_new else None
+                base = EMPTY[kind] if is_new else old[key]
                 if key in old and key in shape.fields:
-                    gain_field(cast("DocumentWriter", item._doc), item._at(key), shape.at(key), old[key])
-                edit_object(item._open(kind, key), shape.at(key), EMPTY[kind] if is_new else old[key], value, shown)
+                    gain_field(cast("DocumentWriter", item._doc), item._at(key), shape.at(key), base)
+                edit_object(item._open(kind, key), shape.at(key), base, value, shown)
         except InvalidValue as wrong:
             wrong.below(key)
             raise
 
 
-def edit_list(handle: List, shape: Shape, old: list[Value], new: list[Value], read: ListAsRead) -> None:
-    """Apply the program's edit, from ``old`` to ``new``, to the list as it is now.
+def edit_list(handle: List, shape: Shape, old: list[Value], new: list[Value], read: ListAsRead) -> dict[Name, Value]:
+    """Apply the program's edit, from ``old`` to ``new``, to the list as it is now. Returns the maps that it adds.
 
     ``old`` is the model's view of ``read``, or of an earlier version.
     """
@@ -224,15 +225,15 @@ def edit_list(handle: List, shape: Shape, old: list[Value], new: list[Value], re
     current = None if read.is_copy else read.current
     if current is None:
         to_old = match_items(item, new, old, read.sources)
-        to_read = _match_stored(item, old, read.values)
+        to_read = match_stored(item, old, read.values)
     else:
-        to_read = _match_stored(item, current, read.values)
+        to_read = match_stored(item, current, read.values)
         stored = {at: read.values[place] for at, place in to_read.items()}
         old, new, to_old = rebased_list(shape, old, new, current, stored)
     if read.on_replaced is not None and _has_replaced_item(item, old, new, to_old):
         read.on_replaced(item.identity)
     if read.names is None and item.kind == "map":
-        to_now = match_items(item, read.values, handle.value)
+        to_now = match_items(item, without_lacking(read.values), handle.value)
     elif read.names is None:
         to_now = match_by(read.values, handle.value, canonical)
     else:
@@ -243,12 +244,13 @@ def edit_list(handle: List, shape: Shape, old: list[Value], new: list[Value], re
     places = {index: to_now[origin] for index, origin in kept.items() if origin in to_now}
     shown = dict(enumerate(read.current)) if read.current is not None and len(read.current) == len(handle) else {}
     same_items = to_old if current is None else without_renamed(item, new, old, to_old)
+    written: dict[Name, Value] = {}
     for index, place in places.items():
         if index in same_items:
             _edit_element(handle, place, item, old[to_old[index]], new[index], shown.get(place))
         else:
             handle[place] = Map
-            _edit_item(handle.map(place), item, {}, new[index])
+            written[_fill_item(handle, place, item, new[index])] = new[index]
 
     # A save leaves the stored items that the model does not show.
     is_save = current is not None
@@ -265,7 +267,7 @@ def edit_list(handle: List, shape: Shape, old: list[Value], new: list[Value], re
     order = [to_old[index] for index in kept] if is_save else list(kept.values())
     if order != sorted(order):
         places = _move(handle, places)
-    _insert(handle, item, new, added, places)
+    return written | _insert(handle, item, new, added, places)
 
 
 def _has_replaced_item(item: Shape, old: list[Value], new: list[Value], to_old: Matches) -> bool:
@@ -276,7 +278,7 @@ def _has_replaced_item(item: Shape, old: list[Value], new: list[Value], to_old: 
     return any(field_of(item.identity, value) in removed for index, value in enumerate(new) if index not in to_old)
 
 
-def _match_stored(item: Shape, values: list[Value], stored: list[Value]) -> Matches:
+def match_stored(item: Shape, values: list[Value], stored: list[Value]) -> Matches:
     """Pair the items of the model with the stored ones, which may lack fields or have further ones."""
     if len(values) == len(stored) and all(map(partial(_has_same_registers, item), values, stored)):
         return {index: index for index in range(len(values))}
@@ -322,8 +324,9 @@ def _insert_run(handle: List, place: int, values: list[Any]) -> None:
         _insert_run(handle, place + middle, values[middle:])
 
 
-def _insert(handle: List, item: Shape, new: list[Value], added: list[int], places: Matches) -> None:
-    """Insert each of ``added`` before the next element of ``new`` that the list has."""
+def _insert(handle: List, item: Shape, new: list[Value], added: list[int], places: Matches) -> dict[Name, Value]:
+    """Insert each of ``added`` before the next element of ``new`` that the list has. Returns the maps among them."""
+    written = {}
     following = len(handle)
     targets = {}
     for index in reversed(range(len(new))):
@@ -334,4 +337,12 @@ def _insert(handle: List, item: Shape, new: list[Value], added: list[int], place
         _insert_run(handle, place, [Map if item.kind_for(value) == "map" else value for value in values])
         for index, value in enumerate(values, place):
             if item.kind_for(value) == "map":
-                _edit_item(handle.map(index), item, {}, value)
+                written[_fill_item(handle, index, item, value)] = value
+    return written
+
+
+def _fill_item(handle: List, index: int, item: Shape, value: Value) -> Name:
+    """Write ``value`` into the new map at ``index``, and return its name."""
+    fields = handle.map(index)
+    _edit_item(fields, item, {}, value)
+    return cast("Name", fields._path[-1])

@@ -4,7 +4,10 @@ An item stores no empty one. So only a mark tells an emptied field from one that
 its default. These marks are under ``parts/ID/items``, and each lists paths in an item. The items of one insertion share
 a mark, and an item that gains a field gets one of its own as well. An item has the fields of both.
 
-An item without a mark was written by 0.8, as a default, or through a plain map. All that it lacks counts as empty.
+An item without a mark was written by 0.8, or through a plain map. All that it lacks counts as empty.
+
+``defaults`` and ``fill`` store a list as one value, whose items are *whole*: they have their empty fields too. Those
+need no marks until the first edit expands the list.
 
 Plain values have no place for marks. So an item that lacks a field lists it under the key ``LACKS``, provided that the
 table was opened with a model that has a default for it (``watch_defaults``). Other items are read as they are stored.
@@ -55,6 +58,32 @@ def split_lacking(item: dict[str, Value]) -> tuple[dict[str, Value], Fields]:
         return fields, frozenset()
 
 
+def without_lacking(plain: Value) -> Value:
+    """Return a copy of any plain value without ``LACKS``."""
+    if type(plain) is list:
+        return [without_lacking(item) for item in plain]
+    if type(plain) is dict:
+        return {key: without_lacking(entry) for key, entry in plain.items() if key != LACKS}
+    return plain
+
+
+def lists_in(plain: Value, path: Keys) -> Iterator[tuple[Keys, list[Value]]]:
+    """Yield the lists that only dicts separate from ``plain``, which is at ``path``, each with its own path."""
+    if type(plain) is list:
+        yield path, plain
+    elif type(plain) is dict:
+        for key, entry in plain.items():
+            yield from lists_in(entry, (*path, key))
+
+
+def has_items(plain: Value) -> bool:
+    return any(dict in map(type, items) for _, items in lists_in(plain, ()))
+
+
+def is_stored(item: dict[str, Value], field: Keys) -> bool:
+    return field[-1] in _map_at(item, field[:-1])
+
+
 def fields_below(fields: Fields, key: str) -> Fields:
     """The paths inside the field ``key``."""
     return frozenset(path[1:] for path in fields if path[:1] == (key,))
@@ -81,7 +110,8 @@ class ItemMarks:
         """The fields of this list's items for which a model of the table has a default."""
         key, _ = self._record
         watched = self._doc.stale.item_defaults.get(key, ())
-        return frozenset(field for list_key, field in watched if list_key in (None, path[-1]))
+        list_keys = (path[-1], None) if len(path) > 1 else path  # a field of the record is no entry of a dict
+        return frozenset(field for list_key, field in watched if list_key in list_keys)
 
     def complete(self, path: Keys, names: list[Name], items: list[Value]) -> None:
         """Add ``LACKS`` to the plain ``items``, and subtract the surplus copies of a default from their counters."""
@@ -100,6 +130,13 @@ class ItemMarks:
                 elif field[-1] not in parent and field not in fields:
                     lacking.append(list(field))
             if lacking:
+                item[LACKS] = lacking
+
+    def complete_whole(self, path: Keys, items: list[Value]) -> None:
+        """Add ``LACKS`` to the items of a list that is one value."""
+        defaults = sorted(self.defaults(path))
+        for item in items:
+            if type(item) is dict and (lacking := [list(field) for field in defaults if not is_stored(item, field)]):
                 item[LACKS] = lacking
 
     def assign(self, path: Keys, wanted: Mapping[Name, Fields | None]) -> None:

@@ -36,10 +36,10 @@ from gossamer.crdt.core.marks import DEFAULT_MARKS, PARTS, RECORDS, TABLE_MARKS,
 from gossamer.crdt.core.path import Name
 from gossamer.crdt.core.value import Value, pack, unpack
 from gossamer.crdt.defaults.copies import excess
-from gossamer.crdt.defaults.marks import Keys, shown_at
+from gossamer.crdt.defaults.marks import Keys, group_of, shown_at
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.sequence.nested import REVIVED, ListStore
-from gossamer.crdt.tables.item_marks import ItemMarks
+from gossamer.crdt.tables.item_marks import ItemMarks, lists_in
 from gossamer.crdt.types.counter import CounterStore
 from gossamer.crdt.types.elements import names_in
 from gossamer.crdt.types.map import MapStore
@@ -205,7 +205,20 @@ class StoredRecord:
                     self.item_names[path] = self.without_remnants(shown, path, names_in(shown))
                     if self.path[0] in self.doc.stale.item_defaults:
                         ItemMarks(self.doc, *self.path).complete(path, self.item_names[path], fields[key])
+                elif self.path[0] in self.doc.stale.item_defaults and self.has_whole_items(path):
+                    for inner, items in lists_in(fields[key], path):
+                        ItemMarks(self.doc, *self.path).complete_whole(inner, items)
         return fields
+
+    def has_whole_items(self, path: Keys) -> bool:
+        """Whether ``path`` is in one value that was written with its empty fields, as by ``defaults`` and ``fill``."""
+        stores = (shown_at(self.doc, (*self.path, *path[:depth])) for depth in range(1, len(path) + 1))
+        store = next((store for store in stores if type(store) is not MapStore), None)
+        if not is_weak(store):
+            return False
+        # The fields of a record that a plain map has written become weak too, when the first edit expands it.
+        is_declared = self.doc.find((*group_of(self.path), "declared"), MapStore) is not None
+        return is_declared or self.created_with is not None
 
     def without_remnants(self, store: Any, path: Keys, content: Any) -> Any:
         """Return ``content``, which was read from ``store``, without the elements that ``remnants`` lists.

@@ -96,7 +96,7 @@ class Shape:
                 if child is None:
                     continue
                 if child.kind == "list" and child.entries is not None:
-                    found.update({(key, path) for path in _defaulted_paths(child.entries)})
+                    found.update({(key, path) for path in defaulted_paths(child.entries)})
                 elif child.kind == "map" and child not in shapes:
                     shapes.append(child)
         return frozenset(found)
@@ -112,12 +112,13 @@ class Shape:
 REGISTER = Shape()
 
 
-def _defaulted_paths(item: Shape) -> Iterator[tuple[str, ...]]:
+def defaulted_paths(item: Shape) -> Iterator[tuple[str, ...]]:
+    """The paths of an item's ``defaulted`` fields, and of the parts inside those."""
     for key, field in item.fields.items():
         if key in item.defaulted:
             yield from ((key, *inner) for inner in ((), *field.part_paths))
         elif field.kind == "map":
-            yield from ((key, *inner) for inner in _defaulted_paths(field))
+            yield from ((key, *inner) for inner in defaulted_paths(field))
 
 
 class _Inside(Enum):

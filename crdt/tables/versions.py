@@ -7,11 +7,11 @@ from typing import Any
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.value import Value, check_key
 from gossamer.crdt.tables.change import RecordChange
-from gossamer.crdt.tables.edits import is_equal, is_same
-from gossamer.crdt.tables.matching import match_items
+from gossamer.crdt.tables.edits import is_equal, is_same, match_stored
+from gossamer.crdt.tables.matching import match_items, without_renamed
 from gossamer.crdt.tables.model import Model
 from gossamer.crdt.tables.reading import ABSENT
-from gossamer.crdt.tables.shape import Shape
+from gossamer.crdt.tables.shape import REGISTER, Shape
 
 
 def saved_versions(model: Model, id: str, base: Any, record: Any) -> tuple[Value, Value]:
@@ -31,7 +31,33 @@ def reverted_versions(model: Model, change: RecordChange[Any]) -> tuple[Value, V
         raise InvalidValue(f"the change of {change.id!r:.80} cannot be reverted: one version does not fit the model")
     before = None if change.old is None else model.checked_stored(change.old)
     after = None if change.new is None else model.checked_stored(change.new)
-    return getattr(change, "_deleted", before), after
+    return _with_removed(model.shape, before, after, getattr(change, "_stored_old", ABSENT)), after
+
+
+def _with_removed(shape: Shape, before: Value, after: Value, stored: Value) -> Value:
+    """``before``, in which all that ``after`` has removed or replaced as a whole is as it was ``stored``.
+
+    So a record, an item or an entry returns with the fields that only another version of the model knows.
+    """
+    if type(before) not in (dict, list) or type(stored) is not type(before) or is_same(before, after):
+        return before
+    kind = shape.kind_for(before)
+    if kind == "register" or kind != shape.kind_for(after):
+        return stored
+    if kind == "map":
+        return {
+            key: _with_removed(shape.at(key), entry, after.get(key, ABSENT), stored.get(key, ABSENT))
+            for key, entry in before.items()
+        }
+    if kind == "set":
+        return before
+    item = shape.entries or REGISTER
+    kept = without_renamed(item, before, after, match_items(item, before, after))
+    items = list(before)
+    for index, place in match_stored(item, before, stored).items():
+        remaining = after[kept[index]] if index in kept else ABSENT
+        items[index] = _with_removed(item, before[index], remaining, stored[place])
+    return items
 
 
 def undone(shape: Shape, before: Value, after: Value, now: Value) -> Value:

@@ -23,7 +23,7 @@ from gossamer.crdt.defaults.marks import Keys, group_of, mark_of, shown_at
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.sequence.nested import ListStore
 from gossamer.crdt.tables.edits import EditOrigin, ListAsRead, edit_list, edit_object, is_equal, is_same
-from gossamer.crdt.tables.item_marks import Fields, ItemMarks, split_lacking
+from gossamer.crdt.tables.item_marks import LACKS, Fields, ItemMarks, split_lacking, without_lacking
 from gossamer.crdt.tables.purging import purge_fields
 from gossamer.crdt.tables.reading import ABSENT, CHANGED, StoredRecord
 from gossamer.crdt.tables.shape import REGISTER, Shape
@@ -84,7 +84,11 @@ class RecordWriter:
     """Writes to the record that ``stored`` has just read, as one change. Paths begin at the record."""
 
     def __init__(
-        self, stored: StoredRecord, shape: Shape, origin: EditOrigin | None = None, is_atomic: bool = True
+        self,
+        stored: StoredRecord,
+        shape: Shape,
+        origin: EditOrigin | None = None,
+        is_atomic: bool = True,
     ) -> None:
         """``origin`` is what the program has based its edit on, if that may be an earlier state.
 
@@ -211,7 +215,7 @@ class RecordWriter:
             return  # it was removed after `old` was read, and a delete wins
         if shape.kind_for(now) != kind:
             now = old
-        handle = self._open(path, kind, now)
+        handle = self._open(path, shape, kind, now)
         if (
             kind != "map"
             or shape.entries is not None
@@ -231,25 +235,29 @@ class RecordWriter:
         """Edit a list of models, and keep the marks of its items up to date."""
         item = shape.entries or REGISTER
         before = self._names_in(handle)
-        edit_list(handle, shape, old, new, self._list_as_read(path, shape, old))
-        after = self._names_in(handle)
-        self._items.forget(path, before, after)
-        added: dict[Name, Fields | None]
+        added = edit_list(handle, shape, old, new, self._list_as_read(path, shape, old))
+        self._items.forget(path, before, self._names_in(handle))
         if self._is_as_stored:
-            added = {name: self._stored_fields(path, item, value) for name, value in zip(after, new, strict=True)}
+            self._items.assign(path, {name: self._stored_fields(path, item, value) for name, value in added.items()})
         else:
-            existing = set(before)
-            added = {name: item.part_paths for name in after if name not in existing}
-        self._items.assign(path, added)
+            self._items.assign(path, dict.fromkeys(added, item.part_paths))
+
+    def _mark_expanded(self, handle: List, path: Keys, item: Shape, values: list[Value], are_whole: bool) -> None:
+        """Mark the items of a list that was one value, if it is known what they lack."""
+        marks: dict[Name, Fields | None] = {}
+        for name, value in zip(self._names_in(handle), values, strict=True):
+            is_known = type(value) is dict and (are_whole or LACKS in value)
+            marks[name] = self._stored_fields(path, item, value) if is_known else None
+        self._items.assign(path, marks)
 
     def _names_in(self, handle: List) -> list[Name]:
         store = self._doc.find(handle._path, ListStore)
         return [] if store is None else names_in(store)
 
-    def _stored_fields(self, path: Keys, item: Shape, value: Value) -> Fields | None:
+    def _stored_fields(self, path: Keys, item: Shape, value: Value) -> Fields:
         """The fields of an item that was read without a model. It may have emptied any that it is not known to lack."""
-        _, lacking = split_lacking(value) if type(value) is dict else (value, frozenset())
-        return (item.part_paths | self._items.defaults(path)) - lacking if lacking else None
+        _, lacking = split_lacking(value)
+        return (item.part_paths | self._items.defaults(path)) - lacking
 
     def _list_as_read(self, path: Keys, shape: Shape, default: list[Value]) -> ListAsRead:
         # Plain values have no names by which an edit could find them, so it matches them as a save does.
@@ -272,14 +280,17 @@ class RecordWriter:
         self._doc.stale.warned_tables.add(key)
         report_replaced_item(key, path, first_field)
 
-    def _open(self, path: Keys, kind: str, value: Value) -> Any:
+    def _open(self, path: Keys, shape: Shape, kind: str, value: Value) -> Any:
         """Return the field's handle, after removing remnants. If it must be created, it begins with ``value``."""
         place = (*self._stored.path, *path)
         parent = self._doc.find(place[:-1], MapStore)
         store = None if parent is None else self._stored.shown(parent, path)
         handle: Any = HANDLES[kind](self._doc, place)
         if store is None or [other.kind for other in parent.live(path[-1]) if not is_weak(other)] != [kind]:
-            self._doc.expand(place, kind, value)
+            are_whole = store is None or self._stored.has_whole_items(path)  # without a store, the model has made them
+            self._doc.expand(place, kind, without_lacking(value))
+            if kind == "list" and shape.entries is not None and shape.entries.fields:
+                self._mark_expanded(handle, path, shape.entries, value, are_whole)
             self._read.item_names.pop(path, None)
             self._mark(path, kind)
         else:

@@ -63,6 +63,7 @@ FILLED = {
     "stock": Stock("mid", 4, [2]),
     "spare": Stock("low", 8, [1, 2]),
 }
+ACTIONS = ["old", "old", "edit", "save", "put", "revert", "trash", "delete", "copy", "restore"]
 
 
 def sync(*docs):
@@ -74,9 +75,22 @@ def sync(*docs):
                     doc.reconcile()
 
 
-def replicas():
+@dataclass
+class BlankOrder:
+    paid: bool = False
+
+
+def replicas(written_by="put"):
     one, other = Document("a"), Document("b")
-    one.table("orders", OldOrder)["o"] = OldOrder([OldLine("tea"), OldLine("jam")])
+    orders = one.table("orders", OldOrder)
+    order = OldOrder([OldLine("tea"), OldLine("jam")])
+    if written_by == "put":
+        orders["o"] = order
+    elif written_by == "defaults":
+        orders.defaults({"o": order})
+    else:
+        one.table("orders", BlankOrder)["o"] = BlankOrder()
+        orders.fill("lines", lambda _: order.lines)
     sync(one, other)
     return one, other
 
@@ -97,15 +111,16 @@ def change(lines, rng, id):
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_two_versions_of_a_model_show_what_plain_objects_do(seed):
+@pytest.mark.parametrize("written_by", ["put", "defaults", "fill"])
+def test_two_versions_of_a_model_show_what_plain_objects_do(written_by, seed):
     rng = Random(seed)
-    docs = list(replicas())
+    docs = list(replicas(written_by))
     expected = Order([Line("tea"), Line("jam")])
     exports = []
     for step in range(25):
         doc = rng.choice(docs)
         orders = doc.table("orders", Order)
-        action = rng.choice(["old", "old", "edit", "save", "put", "revert", "trash", "delete", "copy", "restore"])
+        action = rng.choice(ACTIONS)
         how = rng.random()
         if action in ("edit", "save", "put"):
             change(expected.lines, Random(how), f"i{step}")
@@ -226,6 +241,78 @@ def test_a_removal_wins_over_a_concurrent_first_edit():
     sync(one, other)
     for doc in (one, other):
         assert doc.table("orders", Order)["o"] == Order([Line("tea", **FILLED)])
+
+
+@dataclass
+class OldShop:
+    by_name: dict[str, OldOrder]
+    offer: OldLine | None
+
+
+@dataclass
+class Shop:
+    by_name: dict[str, Order]
+    offer: Line | None
+
+
+@pytest.mark.parametrize("values", [FILLED], ids=["filled"])
+@pytest.mark.parametrize(
+    "remove",
+    [
+        lambda shop: shop.by_name["ann"].lines.clear(),
+        lambda shop: shop.by_name.clear(),
+        lambda shop: setattr(shop, "offer", None),
+    ],
+    ids=["items", "entry", "optional"],
+)
+def test_a_revert_by_the_old_model_keeps_the_fields_that_it_does_not_know(remove, values):
+    doc = Document("a")
+    shops, old_shops = doc.table("shops", Shop), doc.table("shops", OldShop)
+    expected = Shop({"ann": Order([Line("tea", **deepcopy(values))])}, Line("pie", **deepcopy(values)))
+    shops["s"] = expected
+    with old_shops.edit("s") as shop:
+        shop.by_name["ann"].lines.append(OldLine("jam"))
+    expected.by_name["ann"].lines.append(Line("jam"))
+    shop = old_shops["s"]
+    remove(shop)
+    old_shops.revert(old_shops.save("s", shop, base=old_shops["s"]))
+    assert shops["s"] == expected
+    with shops.edit("s") as shop:
+        for line in (shop.offer, *shop.by_name["ann"].lines, expected.offer, *expected.by_name["ann"].lines):
+            line.count += 1
+            line.note += "!"
+            line.tags.append("x")
+    assert shops["s"] == expected
+
+
+def test_an_item_that_was_put_back_before_the_model_grew_shows_its_defaults():
+    doc, _ = replicas()
+    orders = doc.table("orders", OldOrder)
+    orders.revert(orders.save("o", OldOrder([]), base=orders["o"]))
+    assert doc.table("orders", Order)["o"] == Order([Line("tea"), Line("jam")])
+
+
+@pytest.mark.parametrize("written_by", ["defaults", "fill"])
+def test_concurrent_first_edits_of_a_list_that_is_one_value_keep_its_defaults(written_by):
+    docs = replicas(written_by)
+    for doc in docs:
+        with doc.table("orders", Order).edit("o") as order:
+            order.lines.append(Line(doc.actor, tags=[]))
+    sync(*docs)
+    for doc in docs:
+        lines = sorted(doc.table("orders", Order)["o"].lines, key=lambda line: line.id)
+        assert lines == [Line("a", tags=[]), Line("b", tags=[]), Line("jam"), Line("tea")]
+
+
+def test_an_item_of_a_plain_map_shows_what_it_lacks_as_empty():
+    doc = Document("a")
+    doc.map("orders")["o"] = {"lines": [{"id": "tea"}]}
+    orders = doc.table("orders", Order)
+    before = orders["o"].lines[0]
+    with orders.edit("o") as order:
+        order.lines.append(Line("jam"))
+    assert before.tags == []
+    assert orders["o"].lines == [before, Line("jam")]
 
 
 def test_an_item_without_a_mark_shows_what_it_lacks_as_empty():

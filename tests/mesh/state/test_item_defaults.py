@@ -141,3 +141,12 @@ def test_a_reader_with_fewer_fields_does_not_lock_the_app_out(tmp_path):
         assert len(node.table("orders", OldOrder)["o1"].lines) == 2
     with node_in(tmp_path) as node:
         assert [line.extra for line in node.table("orders", TaggedOrder)["o1"].lines] == [[], ["new"]]
+
+
+def test_a_client_with_the_older_model_puts_a_removed_item_back_whole(tmp_path):
+    with node_in(tmp_path) as node, Client(data=tmp_path) as client:
+        orders = node.table("orders", TaggedOrder)
+        orders["o1"] = TaggedOrder([Tagged("tea", ["mine"])])
+        older = client.table("orders", OldOrder)
+        older.revert(older.save("o1", OldOrder([]), base=older["o1"]))
+        assert orders["o1"] == TaggedOrder([Tagged("tea", ["mine"])])
