@@ -13,11 +13,13 @@ from gossamer.crdt.core.value import Value, canonical, check_key
 from gossamer.crdt.table_files.column_reader import ColumnReader
 from gossamer.crdt.table_files.formulas import SHORTENED_NUMBER, unprotected
 from gossamer.crdt.table_files.ids import SeenIds
+from gossamer.crdt.table_files.items import imported_value
 from gossamer.crdt.table_files.numbers import lost_digits
 from gossamer.crdt.table_files.problems import BadCell, Problem, quoted
 from gossamer.crdt.table_files.sheet import IGNORE_REMEDY, MISSING, Batch, Sheet, SheetHeader
 from gossamer.crdt.table_files.workbook_cells import COVERED, ErrorCell, NumberCell
 from gossamer.crdt.tables.flat import are_rows
+from gossamer.crdt.tables.item_marks import without_lacking
 from gossamer.crdt.tables.model import model_of
 from gossamer.crdt.tables.shape import options_of
 from gossamer.crdt.typed.differences import differences
@@ -70,6 +72,8 @@ class RecordReader:
         """Return the records of the rows that have no problem, and the problems in the order of their rows."""
         self._problems = [*batch.problems]
         given = self._given(batch)
+        if self._has_nested:
+            given = {row: imported_value(self._model.shape, fields) for row, fields in given.items()}
         to_write: dict[int, list[str]] = {}
         if self._look_up is None:
             plains = self._checked(given, given)
@@ -171,7 +175,7 @@ class RecordReader:
 
     def _keeps_all(self, row: int, given: Fields, record: Any) -> bool:
         """A model ignores the keys that it does not know, but here they are data that would be lost."""
-        for difference in differences(given, record):
+        for difference in differences(without_lacking(given), record):
             if difference.dropped:
                 unknown = InvalidValue(f"the model has no field {quoted(str(difference.dropped[0]))} here")
                 unknown.path = tuple(re.findall(r"[^.\[\]']+", difference.path))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -12,6 +12,7 @@ import msgspec
 from gossamer.crdt import Document, InvalidValue
 from gossamer.crdt.core.value import Value
 from gossamer.crdt.export.capture import estimate_entries
+from gossamer.crdt.table_files.items import exported_records
 from gossamer.crdt.tables.flat import plain_records
 from gossamer.crdt.tables.item_marks import watch_defaults
 from gossamer.crdt.tables.outlined_model import OutlinedModel, outlined_model
@@ -34,17 +35,19 @@ def export_items(
     watch_defaults(doc, table, item_defaults)
     fields: set[str] = set()
     if list_fields:
-        for batch in _batches(doc, table):
+        for batch in _batches(doc, table, plain_records):
             fields.update(*[plain for _, plain in batch if type(plain) is dict])
     yield {"ids": estimate_entries(doc, table), "fields": sorted(fields)}
-    for batch in _batches(doc, table):
+    for batch in _batches(doc, table, exported_records if list_fields else plain_records):
         yield [*map(msgspec.msgpack.encode, batch)]
 
 
-def _batches(doc: Document, table: str) -> Iterator[list[tuple[str, Value]]]:
+def _batches(
+    doc: Document, table: str, read: Callable[[Document, str, list[str]], list[Value]]
+) -> Iterator[list[tuple[str, Value]]]:
     walk = ids_in(doc, table)
     while ids := [*islice(walk, BATCH_RECORDS_MAX)]:
-        pairs = zip(ids, plain_records(doc, table, ids), strict=True)
+        pairs = zip(ids, read(doc, table, ids), strict=True)
         yield [(id, plain) for id, plain in pairs if plain is not ABSENT]
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import shutil
 from pathlib import Path
@@ -10,7 +11,7 @@ import pytest
 
 from gossamer import ControlSocket, Node, create_backup, restore_backup
 from gossamer.mesh.control.connection import is_running
-from tests.crdt.test_item_defaults import Line, OldLine, OldOrder, Order
+from tests.crdt.test_item_defaults import EMPTIED, Line, OldLine, OldOrder, Order
 from tests.mesh.cli.test_commands import gossamer
 from tests.mesh.cli.test_exports import LOCAL
 from tests.mesh.cli.test_sql import Capture, Item, Sale, folder  # noqa: F401 - a fixture
@@ -112,3 +113,24 @@ async def test_an_export_has_the_default_of_a_field_that_is_newer_than_an_item(c
             order.lines.append(OldLine("jam"))
         assert await exported_tags() == [[], ["new"]]
     assert await exported_tags() == [[], ["new"]]
+
+
+@pytest.mark.parametrize("format", ["csv", "jsonl"])
+async def test_an_export_without_a_model_tells_newer_fields_from_emptied_ones(format: str, capsys: Capture) -> None:
+    async def exported() -> str:
+        capsys.readouterr()
+        assert await gossamer("table", "export", "orders", "--format", format) == 0
+        return capsys.readouterr().out
+
+    expected = {"declared": Order([Line("pie")]), "new": Order([Line("tea", **EMPTIED)]), "old": Order([Line("jam")])}
+    async with Node("app", data="data", extensions=[ControlSocket], **LOCAL) as node:
+        node.table("orders", OldOrder).defaults({"declared": OldOrder([OldLine("pie")])})
+        node.table("orders", OldOrder)["old"] = OldOrder([OldLine("jam")])
+        node.table("orders", Order)["new"] = expected["new"]
+        text = await exported()
+    assert await exported() == text
+    await asyncio.to_thread(Path(f"orders.{format}").write_bytes, text.encode())
+    async with Node("app", data="data", extensions=[ControlSocket], **LOCAL) as node:
+        words = ("table", "import", "copy", f"orders.{format}", "--id", "id")
+        assert await gossamer(*words, "--model", f"{Order.__module__}:Order") == 0
+        assert dict(node.table("copy", Order).items()) == expected
