@@ -237,10 +237,11 @@ class RecordWriter:
         before = self._names_in(handle)
         added = edit_list(handle, shape, old, new, self._list_as_read(path, shape, old))
         self._items.forget(path, before, self._names_in(handle))
-        if self._is_as_stored:
-            self._items.assign(path, {name: self._stored_fields(path, item, value) for name, value in added.items()})
-        else:
-            self._items.assign(path, dict.fromkeys(added, item.part_paths))
+        marks: dict[Name, Fields | None] = {}
+        for name, value in added.items():
+            is_as_stored = self._is_as_stored or LACKS in value
+            marks[name] = self._stored_fields(path, item, value) if is_as_stored else item.part_paths
+        self._items.assign(path, marks)
 
     def _mark_expanded(self, handle: List, path: Keys, item: Shape, values: list[Value], are_whole: bool) -> None:
         """Mark the items of a list that was one value, if it is known what they lack."""
