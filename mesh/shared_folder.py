@@ -221,9 +221,12 @@ class SharedFolder:
             node.is_takeover = is_takeover
             node._blocking = Blocking(node, thread)  # for ``Node.running``
             thread.grace_s = max(thread.grace_s, node._config.grace_s)
-            return await host.start(node, self._path() if SIMULATED.get() is None else None)
+            return await host.start(node, self.real_directory())
 
         return await thread.call(start_node)
+
+    def real_directory(self) -> Path | None:
+        return self._path() if SIMULATED.get() is None else None
 
     def is_starting(self) -> bool:
         if SIMULATED.get() is None:

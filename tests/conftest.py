@@ -164,20 +164,10 @@ def small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("gossamer.mesh.state.detached.RESIDENT_BYTES_MAX", 0)
     monkeypatch.setattr("gossamer.crdt.tables.index.STEP_RECORDS", 3)
     monkeypatch.setattr("gossamer.crdt.tables.index.FILLED_RECORDS", 5)
-    monkeypatch.setattr("gossamer.crdt.tables.index.SEARCHED_BLOCKS", 2)
-    monkeypatch.setattr("gossamer.crdt.tables.index.REUSED_ROWS", range(4, 250_000))
-    monkeypatch.setattr("gossamer.crdt.tables.index.WRITTEN_MAX", 6)
+    monkeypatch.setattr("gossamer.crdt.tables.index_notes.LOGGED_AFTER_MAX", 6)
     monkeypatch.setattr("gossamer.crdt.tables.ids_view.FIRST_IDS", 2)
     monkeypatch.setattr("gossamer.crdt.tables.ids_view.IDS_PER_LOOKUP", 2)
-    monkeypatch.setattr("gossamer.crdt.tables.lookup.FIRST_ROWS", 2)
     monkeypatch.setattr("gossamer.crdt.tables.mirror_table.ROWS_TOGETHER", 3)
-
-
-@pytest.fixture
-def scanned_fields(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Queries store their fields in the mirror from four records on, in batches of five."""
-    monkeypatch.setattr("gossamer.crdt.tables.scanned_fields.ROWS_MIN", 4)
-    monkeypatch.setattr("gossamer.crdt.tables.mirror_table.READ_TOGETHER", 5)
 
 
 def _without_room(init):

@@ -133,12 +133,6 @@ def _inflated(compressed: bytes) -> bytes:
     return zlib.decompressobj().decompress(compressed, max(COMPRESSED_BYTES_MAX, len(compressed)))
 
 
-def mentions_any(raw: bytes, keys: Iterable[str]) -> bool:
-    """Whether a body in a block may have one of these keys, at any depth. It is quicker than decoding them."""
-    inflated = _inflated(_decode_contents(raw).compressed)
-    return any(position_of(key) in inflated for key in keys)
-
-
 def index_at(blocks: Sequence[Block], position: bytes) -> int:
     """The index of the last block that begins at or before ``position``, or else 0."""
     return max(bisect_right(blocks, position, key=_first) - 1, 0)

@@ -26,7 +26,7 @@ class Stale:
     __slots__ = ("accepted_times", "defaults", "indexes", "item_defaults", "warned_tables")
 
     def __init__(self) -> None:
-        self.indexes: dict[str, dict[Any, DerivedIndex]] = {}  # table indexes, by key and model
+        self.indexes: dict[str, DerivedIndex] = {}  # by the key of their table
         self.accepted_times: dict[tuple[str, str], Any] = {}  # by table and field; see ``tables.zones``
         self.defaults: dict[tuple[str, str], None] = {}  # the groups of marks to reconcile, by their first two keys
         self.item_defaults: dict[str, set[Any]] = {}  # by table; see ``tables.item_marks``
@@ -45,13 +45,13 @@ class Stale:
             index.follow(doc, former_doc)
 
     def all_indexes(self) -> list[Any]:
-        return [index for indexes in self.indexes.values() for index in indexes.values()]
+        return [*self.indexes.values()]
 
     def note(self, ops: Iterable[Op], root: MapStore) -> None:
         """Invalidate what these committed or applied operations have touched."""
         marks = root.child(DEFAULT_MARKS, MapStore)
         if type(ops) is Creations and (marks is None or ops.packed.table not in marks.children):
-            for index in self.indexes.get(ops.packed.table, {}).values():
+            if (index := self.indexes.get(ops.packed.table)) is not None:
                 index.invalidate_all(ops.packed.ids)
             return
         previous: Any = None
@@ -77,11 +77,9 @@ class Stale:
 
     def invalidate(self, subject: Sequence[Any]) -> None:
         """Invalidate a table, or one record of it."""
-        indexes = self.indexes.get(subject[0]) if subject else None
-        if indexes:
-            id = subject[1] if len(subject) > 1 and type(subject[1]) is str else None
-            for index in indexes.values():
-                index.invalidate(id)
+        index = self.indexes.get(subject[0]) if subject else None
+        if index is not None:
+            index.invalidate(subject[1] if len(subject) > 1 and type(subject[1]) is str else None)
 
     def _note_defaults(self, marks: MapStore, key: str, second: Any = None) -> None:
         """Note the groups of marks that a write below ``key`` and ``second`` may affect (``defaults.marks``).

@@ -15,12 +15,12 @@ from typing import Any
 
 import msgspec
 
-from gossamer.crdt.core.blocks import EMPTY, NULL, Block, index_at, mentions_any, position_of
+from gossamer.crdt.core.blocks import EMPTY, NULL, position_of
 from gossamer.crdt.core.causal import Op
 from gossamer.crdt.core.clock import INDEX_BITS
 from gossamer.crdt.core.hlc import WEAK_STAMPS
 from gossamer.crdt.core.marks import DEFAULT_MARKS, PARTS, RECORDS, TABLE_MARKS, is_reserved
-from gossamer.crdt.core.paged import END, FEW_KEYS, Paged
+from gossamer.crdt.core.paged import FEW_KEYS, Paged
 from gossamer.crdt.core.path import SHORT_KEY
 from gossamer.crdt.core.rows import (
     FIELDS_MAX,
@@ -99,30 +99,6 @@ def stored_ids(doc: DocumentWriter, key: str, start: bytes, end: bytes) -> Itera
         if paged is not None
     ]
     return (id for id, _ in groupby(merge(*runs, key=position_of)))
-
-
-def search_blocks(
-    doc: DocumentWriter, key: str, fields: Sequence[str], start: bytes, count: int
-) -> tuple[bytes, list[Block]]:
-    """Search about ``count`` blocks from the position ``start`` for records that may store one of ``fields``.
-
-    Returns the position at which the search has ended, and the blocks that it has found.
-    """
-    maps = [store.paged for store in maps_of(doc, key) if store is not None and store.paged is not None]
-    runs = [_blocks_from(paged.blocks, start, count + 1) for paged in maps]
-    end = min((run[-1].first for run in runs if len(run) > count), default=END)
-    found = [
-        block
-        for paged, run in zip(maps, runs, strict=True)
-        for block in run
-        if block.first < end and mentions_any(paged.pager.block(block), fields)
-    ]
-    return end, found
-
-
-def _blocks_from(blocks: Sequence[Block], start: bytes, count: int) -> Sequence[Block]:
-    first = index_at(blocks, start)
-    return blocks[first : first + count]
 
 
 def _paged_table(doc: DocumentWriter, key: str) -> tuple[Paged, Paged] | None:

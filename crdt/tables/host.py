@@ -1,4 +1,4 @@
-"""The logger and the locks that tables use. They are injected, so that ``crdt`` imports no logging or threading."""
+"""The logger, the locks and the temporary files that tables use. They are injected, so that ``crdt`` stays pure."""
 
 from __future__ import annotations
 
@@ -27,12 +27,26 @@ class _NoLock:
     __exit__ = release
 
 
+class Spool(Protocol):
+    """Bytes that are appended once, and then read by any thread."""
+
+    def append(self, raw: bytes) -> Callable[[], bytes]:
+        """Store ``raw``, and return a function that reads it."""
+
+
+class _MemorySpool:
+    def append(self, raw: bytes) -> Callable[[], bytes]:
+        return lambda: raw
+
+
 warn: Callable[[str], None] = warnings.warn
+new_spool: Callable[[], Spool] = _MemorySpool
 new_lock: Callable[[], Lock] = _NoLock
 
 
-def provide(log_warning: Callable[[str], None], make_lock: Callable[[], Lock]) -> None:
-    """Set ``warn`` and ``new_lock``. ``gossamer.crdt`` does so when it is imported."""
-    global warn, new_lock
+def provide(log_warning: Callable[[str], None], make_lock: Callable[[], Lock], make_spool: Callable[[], Spool]) -> None:
+    """Set ``warn``, ``new_lock`` and ``new_spool``. ``gossamer.crdt`` does so when it is imported."""
+    global warn, new_lock, new_spool
     warn = log_warning
     new_lock = make_lock
+    new_spool = make_spool

@@ -15,6 +15,7 @@ from types import MappingProxyType
 from typing import Any, NamedTuple, NoReturn, TypeVar
 from weakref import WeakValueDictionary
 
+from gossamer.crdt.tables.listing import NO_ROWS, PAGE_ROWS, Listing, Page
 from gossamer.crdt.tables.mirror import Mirror
 from gossamer.crdt.tables.mirror_database import Failure
 from gossamer.crdt.tables.mirror_table import MirrorTable
@@ -40,24 +41,30 @@ class IdsView(KeysView[str]):
 
     def __init__(self, mirror: Mirror[Any], table: MirrorTable, scan: Callable[[], Iterable[str]]) -> None:
         self._source: _Source | None = _Source(mirror, table, scan)  # None once ``_copy`` has the ids
-        self._copy: dict[str, None] = {}
+        self._copy = NO_ROWS
+        self._dict: dict[str, None] | None = None  # only a loop needs no more than the copy
         _ATTACHED[id(self)] = self
-        self._lookups_left = table.summary.valid // IDS_PER_LOOKUP  # after these, a copy is cheaper
+        self._lookups_left = table.counts.rows // IDS_PER_LOOKUP  # after these, a copy is cheaper
 
     def forget_rows(self) -> None:
         """Read the records from now on, since the rows cannot be trusted. The caller holds the mirror's lock."""
         if self._source is not None:
             self._source = self._source._replace(table=None)
 
-    def detach(self) -> dict[str, None]:
+    def detach(self) -> Listing:
         """Return the ids, which it copies at the first call."""
         source = self._source
         if source is not None:
             with source.mirror.lock:
                 if self._source is not None:  # another thread may have been quicker
-                    self._copy = self._ask(lambda table: dict.fromkeys(table.ids([]))) or dict.fromkeys(source.scan())
+                    self._copy = self._ask(lambda table: Listing(table.ids())) or Listing(zip(source.scan()))
                     self._source = None
         return self._copy
+
+    def as_dict(self) -> dict[str, None]:
+        if self._dict is None:
+            self._dict = dict.fromkeys(self.detach().ids())
+        return self._dict
 
     def _ask(self, question: Callable[[MirrorTable], T]) -> T | None:
         """Return the answer of the rows, or None if they are gone or cannot give it."""
@@ -71,53 +78,57 @@ class IdsView(KeysView[str]):
 
     def __contains__(self, id: object) -> bool:
         if self._source is None:
-            return id in self._copy
+            return id in self.as_dict()
         self._lookups_left -= 1
         # Another object may equal a text, or be unhashable.
         found = self._ask(lambda table: table.has_row(id)) if type(id) is str and self._lookups_left >= 0 else None
-        return id in self.detach() if found is None else found
+        return id in self.as_dict() if found is None else found
 
     def __len__(self) -> int:
-        return self._ask(lambda table: table.summary.valid) or len(self.detach())
+        return self._ask(lambda table: table.counts.rows) or len(self.detach())
 
     def __iter__(self) -> Iterator[str]:
-        first = self._ask(lambda table: [*table.ids([], limit=FIRST_IDS)])
-        return iter(self.detach()) if first is None else _Iterator(self, first)
+        first = self._ask(lambda table: [*table.ids(FIRST_IDS)])
+        return _Iterator(self, first or [])
 
     def __reversed__(self) -> Iterator[str]:
-        return reversed(self.detach())
+        return reversed(self.as_dict())
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("cannot pickle or copy the keys of a table: use list(table)")
 
     def __repr__(self) -> str:
-        return repr(self.detach().keys())
+        return repr(self.as_dict().keys())
 
     @property
     def mapping(self) -> MappingProxyType[str, None]:
-        return MappingProxyType(self.detach())
+        return MappingProxyType(self.as_dict())
 
 
 class _Iterator(Iterator[str]):
     """Begins with the ids ``first``. Like that of a dict and unlike a generator, threads can share and copy it."""
 
-    def __init__(self, view: IdsView, first: list[str]) -> None:
+    def __init__(self, view: IdsView, first: Page) -> None:
         self._view = view
-        self._ids = first
+        self._page = (0, first)  # the place of its first row, and its rows
         self._count = len(view)
         self._positions = iter(range(self._count))
 
     def __next__(self) -> str:
         at = next(self._positions)
-        if at >= len(self._ids):
-            self._ids = [*self._view.detach()]
-        return self._ids[at]
+        start, rows = self._page
+        if not start <= at < start + len(rows):
+            start = at - at % PAGE_ROWS
+            rows = self._view.detach().page(at // PAGE_ROWS)
+            self._page = (start, rows)
+        id: str = rows[at - start][0]
+        return id
 
     def __length_hint__(self) -> int:
         return length_hint(self._positions)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return iter, ([*islice(self._view.detach(), self._count - self.__length_hint__(), None)],)
+        return iter, ([*islice(self._view.detach().ids(), self._count - self.__length_hint__(), None)],)
 
 
 _ATTACHED: WeakValueDictionary[int, IdsView] = WeakValueDictionary()
@@ -132,7 +143,7 @@ def detach_all() -> None:
 
 def _like_a_dicts(name: str) -> Callable[[IdsView, object], Any]:
     def operator(view: IdsView, other: object) -> Any:
-        return getattr(view.detach().keys(), name)(other.detach().keys() if isinstance(other, IdsView) else other)
+        return getattr(view.as_dict().keys(), name)(other.as_dict().keys() if isinstance(other, IdsView) else other)
 
     return operator
 

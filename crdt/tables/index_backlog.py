@@ -1,4 +1,4 @@
-"""The records that a query index has yet to read: to follow writes, to fill new columns, or to check its rows."""
+"""The records that a query index has yet to read: to follow writes, or to check its rows."""
 
 from __future__ import annotations
 
@@ -19,9 +19,8 @@ ListIds: TypeAlias = Callable[[bytes, bytes, int], list[str]]  # the first ids i
 class Backlog:
     """The remaining work of one index. Others read its attributes, and only its methods change them.
 
-    Invariant: a row matches its record unless ``is_all_stale``, or its id is in ``ids`` or in one of ``ranges``, or it
-    is ``unsearched`` and has one of ``new_keys``. So a query may run once these are empty.
-    Listing too much is harmless, since reading a record twice is.
+    Invariant: a row matches its record unless ``is_all_stale``, or its id is in ``ids`` or in one of ``ranges``. So a
+    query may run once these are empty. Listing too much is harmless, since reading a record twice is.
 
     Work moves one way: from ``is_all_stale`` to ranges, by ``expand`` to ids, and by ``take`` to the caller, which must
     then write their rows, or ``add`` them again.
@@ -31,9 +30,6 @@ class Backlog:
         self.is_all_stale = True  # while it is set, the other attributes say nothing about the rows
         self.ids: dict[str, None] = {}  # an ordered set, taken from the end
         self.ranges: list[Positions] = []  # disjoint and descending, taken from the end
-        self.unfilled: list[Positions] = []  # at most one range, whose rows lack the cells of new columns
-        self.unsearched: list[Positions] = []  # at most one range, whose rows were made by a model without ``new_keys``
-        self.new_keys: Sequence[str] = ()
         self.unchecked: list[Positions] = []  # at most one range, which the check has yet to read. No query waits
         self._loaded: dict[str, Value] = {}  # records that have not changed since a bulk load, and need no reading
 
@@ -65,42 +61,16 @@ class Backlog:
         self._loaded = {}
 
     def clear(self) -> None:
-        """Drop all work. The caller must then add all records, whose reading also fills and checks each row."""
+        """Drop all work. The caller must then add all records, whose reading also checks each row."""
         self.is_all_stale = False
         self.ids = {}
         self.ranges = []
-        self.unfilled = []
-        self.unsearched = []
         self.unchecked = []
 
-    def resume(self, ranges: list[Positions], unfilled: list[Positions]) -> None:
+    def resume(self, ranges: list[Positions]) -> None:
         """Continue with the ranges that an earlier process has left."""
         self.is_all_stale = False
         self.ranges = ranges
-        self.unfilled = unfilled
-
-    def begin_fill(self, last: bytes | None) -> None:
-        """Note that the rows up to the position ``last`` lack cells. None means that there are no rows."""
-        self.unfilled = [] if last is None else [(b"", last + b"\0")]
-
-    def note_filled(self, last: str | None) -> None:
-        """Note that the rows up to the id ``last`` have all cells, or are in ``ids``. None stands for all rows."""
-        self.unfilled = [] if last is None else [(position_of(last) + b"\0", end) for _, end in self.unfilled]
-
-    def begin_search(self, keys: Sequence[str]) -> None:
-        """Note that the row of a record is stale if the record stores one of these keys."""
-        self.new_keys = keys
-        self.unsearched = [(b"", END)] if keys else []
-
-    def note_searched(self, end: bytes, found: Iterable[Positions]) -> None:
-        """Note that before the position ``end``, only the ranges ``found`` may have one of ``new_keys``."""
-        self.add_ranges(found)
-        self.unsearched = [] if end == END else [(end, END)]
-
-    @property
-    def stale_ranges(self) -> list[Positions]:
-        """All ranges that may have stale rows, in the form of ``ranges``."""
-        return _joined([*self.ranges, *self.unsearched])[::-1]
 
     def begin_check(self) -> None:
         self.unchecked = [(b"", END)]

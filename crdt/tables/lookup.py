@@ -1,230 +1,233 @@
-"""The query planner for ``select``, ``count`` and ``sum``, which runs on the SQLite copy of a table (``mirror``).
+"""Answers the requests of a table's readers (``searches``) from its SQLite copy, on any connection to the mirror.
 
-Each condition on an indexed field becomes a span of keys, which SQLite tests. Other conditions are tested on the
-records. SQLite's statistics say nothing about the size of a range, so it is told which span to walk.
-
-A scanned field has keys, but no SQLite index. They are used only where reading the records would give the same answer
-and could raise no error, so that a query does not depend on the queries before it.
+SQLite decides only what it decides as Python would. A record with a mark in a column that the query reads is doubtful,
+and so is each candidate if a condition or the order needs Python. The reader decides those.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
-from dataclasses import replace
-from decimal import Decimal
-from itertools import islice
+import sqlite3
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain
 from typing import Any
 
-from gossamer.crdt.tables.cells import (
-    HASHED,
-    IN_RECORD,
-    LONG,
-    MIXED_TIMES,
-    NONE,
-    UNHASHABLE,
-    Key,
-    equal_keys,
-    is_exact,
-    is_long,
-    key_of,
-    least_key,
-)
-from gossamer.crdt.tables.flat import READ_TOGETHER
-from gossamer.crdt.tables.mirror_table import MirrorTable, Span
-from gossamer.crdt.tables.query import Query, Range
+import msgspec
 
-GROWTH = 4  # each round of a search examines this many times the rows of the round before
-FIRST_ROWS = 64  # rows that the first round counts in each span
-SCAN_SPEEDUP = 16  # SQLite scans about this many rows in the time that a walk takes for one
+from gossamer.crdt.tables.cells import UTC_SUFFIX, Cell
+from gossamer.crdt.tables.columns import UNDECIDED, UNFIT, StoredColumn, stored_columns
+from gossamer.crdt.tables.listing import NO_ROWS, Listing, Row, unpack_record
+from gossamer.crdt.tables.mirror_database import PARAMETERS_MAX, Connection, placeholders
+from gossamer.crdt.tables.mirror_table import Layout, TableNames, changes_since
+from gossamer.crdt.tables.outlined_model import OutlinedModel
+from gossamer.crdt.tables.query import Query, Range, total, zero_of
+from gossamer.crdt.tables.searches import Changes, Fetch, Found, NotCurrent, Request, Search
+
+_EXCLUDED = 'temp."mirror:excluded"'  # the ids that the present search leaves to its caller
+
+
+class _Filter:
+    """The conditions of a search in SQL. Unless it ``is_decisive``, they only narrow it down."""
+
+    __slots__ = ("cells", "has_indexed_key", "has_indexed_range", "is_decisive", "terms")
+
+    def __init__(self, is_decisive: bool) -> None:
+        self.terms: list[str] = []
+        self.cells: list[Cell] = []
+        self.is_decisive = is_decisive
+        self.has_indexed_key = False
+        self.has_indexed_range = False
+
+    def where(self) -> str:
+        return " WHERE " + " AND ".join(self.terms) if self.terms else ""
 
 
 class Lookup:
-    """One query. Raises ``InvalidValue`` for values that cannot be compared.
+    """A table as ``model`` sees it, while it has that ``layout``. Methods raise ``NotCurrent`` and ``Failure``."""
 
-    ``read`` returns the records with some ids. It is called only for what the mirror cannot answer.
-    """
+    def __init__(self, layout: Layout, model: OutlinedModel) -> None:
+        self.layout = layout
+        self.sql_tables: dict[object, Any] = {}  # a cache of ``statement_run``
+        self._names = TableNames(layout.name)
+        self._get = f"SELECT record FROM {self._names.rows} WHERE id = ?"
+        self._columns: dict[str, tuple[StoredColumn, int]] = {
+            name: (column, layout.numbers[column.identity])
+            for name, column in stored_columns(model).items()
+            if column.identity in layout.numbers
+        }
 
-    def __init__(self, table: MirrorTable, query: Query, read: Callable[[list[str]], list[Any]]) -> None:
-        self._table = table
-        self._query = query
-        self._read = read
-        self._columns = table.numbers
-        self._spans: list[Span] = []  # in indexed columns
-        self._filters: list[Span] = []  # in scanned columns
-        unanswered = dict(query.conditions)
-        indexed = [field for field in query.conditions if field in table.summary.indexed]
-        # Ranges come last, since the other conditions may exclude the records that a range cannot compare.
-        for field in sorted(indexed, key=lambda field: type(query.conditions[field]) is Range):
-            if self._add_span(self._columns[field], query.conditions[field]):
-                del unanswered[field]
-        self._rest = replace(query, conditions=unanswered)  # what must be tested on the records
-        if unanswered and table.summary.scanned:
-            self._add_filters()
+    def answer(self, connection: Connection, request: Request) -> Any:
+        if type(request) is Search:
+            found = self.search(connection, request)
+            if found.doubtful is not NO_ROWS:
+                found.doubtful = Listing(found.doubtful)
+            if type(found.result) is sqlite3.Cursor:
+                found.result = Listing(found.result)
+            return found
+        if type(request) is Fetch:
+            return Listing(self._fetch(connection, request.ids))
+        assert type(request) is Changes
+        return changes_since(connection, self.layout, request.since)
 
-    def _add_filters(self) -> None:
-        """Let SQLite test the remaining conditions on scanned fields."""
-        filters = []
-        unanswered = dict(self._rest.conditions)
-        for field, wanted in self._rest.conditions.items():
-            span = self._filter(self._columns[field], wanted) if field in self._table.summary.scanned else None
-            if span is not None:
-                filters.append(span)
-                if span.only is None or is_exact(wanted, span.only):
-                    del unanswered[field]
-        # A range may fail on a record. Whether it does, and on which, depends on the records that are read.
-        if Range not in map(type, unanswered.values()):
-            self._filters = filters
-            self._rest = replace(self._rest, conditions=unanswered)
-
-    def _filter(self, column: int, wanted: Any) -> Span | None:
-        """The span for a condition on a scanned column, unless its keys may compare otherwise than its values."""
-        affinity = self._table.keyed[column].type
-        kinds = self._table.kind_counts[column].keys()
-        if type(wanted) is not Range:
-            key = key_of(wanted, affinity)
-            is_comparable = not is_long(key.cell) and _is_ordered({*kinds, key.kind} - {LONG})
-            return Span(column, only=key) if is_comparable else None
-        low, high = (None if limit is None else key_of(limit, affinity) for limit in (wanted.low, wanted.high))
-        limits = [key for key in (low, high) if key is not None]
-        if not limits or not _is_ordered({*kinds, *(key.kind for key in limits)}):
+    def get(self, connection: Connection, id: str) -> bytes | None:
+        """Return the packed record ``id``."""
+        try:
+            rows = connection.execute(self._get, (id,)).fetchall()
+        except UnicodeEncodeError:  # no id has a lone surrogate
             return None
-        return Span(column, low or least_key(limits[0]), high)
+        return rows[0][0] if rows else None
 
-    def _add_span(self, column: int, wanted: Any) -> bool:
-        """Narrow the query down by a condition, if possible. Returns whether all rows that are left meet it."""
-        affinity = self._table.indexed[column].type
-        if type(wanted) is not Range:
-            keys = equal_keys(wanted, affinity)
-            present = [key for key in keys if key.kind in self._table.summary.kinds[column]]
-            if len(present) > 1:
-                return False  # no single span has all equal values
-            key = present[0] if present else keys[0]
-            self._spans.append(Span(column, only=key))
-            return is_exact(wanted, key)
-        low, high = (None if limit is None else key_of(limit, affinity) for limit in (wanted.low, wanted.high))
-        limits = [key for key in (low, high) if key is not None]
-        if not limits or not self._has_order(column, {key.kind for key in limits}):
-            return False
-        self._spans.append(Span(column, low or least_key(limits[0]), high))
-        return True
+    def _fetch(self, connection: Connection, ids: Sequence[str]) -> Iterator[Row]:
+        for at in range(0, len(ids), PARAMETERS_MAX):
+            part = ids[at : at + PARAMETERS_MAX]
+            select = f"SELECT id, record FROM {self._names.rows} WHERE id IN ({placeholders(len(part))})"
+            yield from connection.execute(select, part).fetchall()
 
-    def _has_order(self, column: int, more_kinds: Iterable[str] = ()) -> bool:
-        """Whether the values that the spans leave in ``column``, and any of ``more_kinds``, sort as their keys do."""
-        if _is_ordered({*self._table.kind_counts[column], *more_kinds}):
-            return True
-        return bool(self._spans) and _is_ordered({*self._table.kinds(self._narrowest_first(), column), *more_kinds})
+    def _column(self, name: str) -> tuple[StoredColumn, int]:
+        try:
+            return self._columns[name]
+        except KeyError:
+            raise NotCurrent from None
 
-    def _can_sort(self, column: int) -> bool:
-        if self._table.is_scanned(column) and self._rest.conditions:
-            return False  # those must be tested on all records, in the order of their ids
-        return self._table.kind_counts[column].keys() - {NONE} in MIXED_TIMES or self._has_order(column)
+    # -- searches ------------------------------------------------------------------------------------------------------
 
-    def _narrowest_first(self) -> list[Span]:
-        """Return the spans and then the filters. It takes time in proportion to the narrowest span."""
-        limit = FIRST_ROWS
-        while len(self._spans) > 1:
-            sizes = {span: self._table.count([span], limit) for span in self._spans}
-            if min(sizes.values()) < limit:
-                return sorted(self._spans, key=sizes.__getitem__) + self._filters
-            limit *= GROWTH
-        return self._spans + self._filters
+    def search(self, connection: Connection, search: Search) -> Found:
+        """Like ``answer``, but the rows are cursors. Read them before the next search on this connection."""
+        query = search.query
+        filter = self._filter(search)
+        doubtful: Iterable[Row] = NO_ROWS
+        excluded = 0
+        for name in search.checked:
+            self._column(name)
+        if self.layout.marked or search.without:
+            excluded = self._exclude(connection, search)
+        if excluded:
+            filter.terms.append(f"id NOT IN (SELECT id FROM {_EXCLUDED})")
+            marked = f"SELECT id FROM {_EXCLUDED} WHERE is_doubtful"
+            doubtful = connection.execute(f"SELECT id, record FROM {self._names.rows} WHERE id IN ({marked})")
+        source = self._names.rows + filter.where()
+        if not filter.is_decisive:
+            candidates = connection.execute(f"SELECT id, record FROM {source}", filter.cells)
+            return Found(NO_ROWS if search.result in ("records", "ids") else 0, chain(doubtful, candidates))
+        if search.result == "count":
+            return Found(connection.execute(f"SELECT count(*) FROM {source}", filter.cells).fetchall()[0][0], doubtful)
+        if search.summed is not None:
+            return Found(self._sum(connection, search.summed, source, filter.cells), doubtful)
+        skipped = max(0, query.offset - excluded)
+        limit = -1 if query.limit is None else min(query.offset + query.limit - skipped, 1 << 62)
+        wanted = "id" if search.result == "ids" else "id, record"
+        select = f"SELECT {wanted} FROM {source} ORDER BY {self._order(query, filter)} LIMIT ? OFFSET ?"
+        return Found(connection.execute(select, (*filter.cells, limit, skipped)), doubtful, skipped)
 
-    # -- answers -------------------------------------------------------------------------------------------------------
+    def _filter(self, search: Search) -> _Filter:
+        query = search.query
+        filter = _Filter(not search.is_partial)
+        for name, wanted in query.conditions.items():
+            column, number = self._column(name)
+            if type(wanted) is Range:
+                self._add_range(filter, column, number, wanted)
+                continue
+            cell = column.compared_cell(wanted)
+            if cell is UNDECIDED or not column.is_scalar:
+                filter.is_decisive = False
+            if cell is not UNDECIDED:
+                filter.terms.append(f"c{number} IS ?")
+                filter.cells.append(cell)
+                filter.has_indexed_key |= number in self.layout.indexed
+        if query.order is not None and not self._column(query.order)[0].is_ordered:
+            filter.is_decisive = False
+        if search.after is not None:
+            filter.terms.append("id > ?")
+            filter.cells.append(search.after)
+        return filter
 
-    def count(self) -> int:
-        if self._rest.conditions:
-            return sum(map(len, self._matching(self._table.ids(self._narrowest_first()))))
-        match self._spans + self._filters:
-            case []:
-                return self._table.summary.valid
-            case [Span(column, only=Key() as key)]:
-                return self._table.count_key(column, key)
-        return self._table.count(self._narrowest_first())
+    def _add_range(self, filter: _Filter, column: StoredColumn, number: int, wanted: Range) -> None:
+        limits = {}
+        for operator, limit in ((">=", wanted.low), ("<", wanted.high)):
+            if limit is None:
+                continue
+            cell = column.compared_cell(limit, is_limit=True)
+            if cell is UNDECIDED or (column.is_time and self._has_other_times(number, cell)):
+                filter.is_decisive = False
+                return
+            limits[f"c{number} {operator} ?"] = cell
+        filter.terms += limits or [f"c{number} IS NOT NULL"]
+        filter.cells += limits.values()
+        filter.has_indexed_range |= number in self.layout.indexed
 
-    def values(self, field: str) -> list[Any]:
-        """The values of ``field`` in the records that match, in the order of their ids, or others with their sum."""
-        column = self._columns.get(field)
-        if column is not None and not self._rest.conditions:
-            spans = self._narrowest_first()
-            if (total := self._table.integer_sum(spans, column)) is not None:
-                return [total]
-            amounts = self._table.amounts(spans, column)
-            if IN_RECORD not in amounts:
-                return [Decimal(amount) if type(amount) is str else amount for amount in amounts]
-        return [*self._values_by_id(field).values()]
+    def _has_other_times(self, number: int, limit: Any) -> bool:
+        """Whether the column has times that Python refuses to compare with this limit."""
+        return number in (self.layout.naive if limit.endswith(UTC_SUFFIX) else self.layout.aware)
 
-    def ids(self) -> list[str]:
-        """The ids of the result, in its order."""
-        query = self._query
-        column = None if query.order is None else self._columns.get(query.order)
-        if query.order is not None and (column is None or not self._can_sort(column)):
-            values = self._values_by_id(query.order)
-            return query.arranged(values, lambda id, _: values[id])
-        first = None if query.end is None else self._first_in_order(column, query.end)
-        if first is None:
-            limit = None if self._rest.conditions else query.end
-            ids = self._table.ids(self._narrowest_first(), column, query.is_descending, limit)
-            first = self._matching_ids(ids, query.end)
-        return first[query.offset : query.end]
+    def _exclude(self, connection: Connection, search: Search) -> int:
+        """List the ids that SQLite must not decide, and return their number."""
+        read = (*search.query.fields, *([] if search.summed is None else [search.summed]))
+        compared = {self._column(name)[1] for name in read}
+        checked = {self._column(name)[1] for name in search.checked}
+        marks = [
+            (number, reason)
+            for number, reason in self.layout.marked
+            if number in compared or (reason == UNFIT and number in checked)
+        ]
+        if not marks and not search.without:
+            return 0
+        connection.execute(f"CREATE TABLE IF NOT EXISTS {_EXCLUDED} (id TEXT PRIMARY KEY, is_doubtful) WITHOUT ROWID")
+        connection.execute(f"DELETE FROM {_EXCLUDED}")
+        insert = f"INSERT OR IGNORE INTO {_EXCLUDED}"
+        own = connection.executemany(f"{insert} VALUES (?, 0)", zip(search.without)).rowcount
+        marked = f"{insert} SELECT id, 1 FROM {self._names.marks} WHERE number = ? AND reason = ?"
+        return own + connection.executemany(marked, marks).rowcount
 
-    def _first_in_order(self, column: int | None, count: int) -> list[str] | None:
-        """Walk in the order of the result until ``count`` records match.
+    def _order(self, query: Query, filter: _Filter) -> str:
+        """Equal values are ordered by id. A plus keeps SQLite from walking the index of the ids."""
+        direction = " DESC" if query.is_descending else ""
+        if query.order is not None:
+            return f"c{self._column(query.order)[1]}{direction}, id"
+        is_sorted = filter.has_indexed_range or (query.conditions and query.limit is None)
+        return f"+id{direction}" if is_sorted and not filter.has_indexed_key else f"id{direction}"
 
-        Returns None once it is quicker to sort a span that is shorter than the walk, or the result of a scan.
-        """
-        is_descending = self._query.is_descending
-        along: Span | None
-        if column is not None:
-            along = next((span for span in self._spans if span.column == column), Span(column))
-            if self._table.is_scanned(column) or (along.only is not None and along.only.is_opaque):
-                return None
-        else:  # the rows of one key are in the order of their ids
-            along = next((span for span in self._spans if span.only is not None and not is_descending), None)
-        others = [span for span in self._spans if span is not along]
-        can_scan = bool(self._filters) and not self._spans and not self._rest.conditions
-        has_given_up = False
+    def _sum(self, connection: Connection, name: str, source: str, cells: Sequence[Cell]) -> Any:
+        column, number = self._column(name)
+        cls = column.field.type.cls
+        if cls in (int, bool):
+            try:
+                return connection.execute(f"SELECT sum(c{number}) FROM {source}", cells).fetchall()[0][0] or 0
+            except sqlite3.OperationalError as failure:
+                if failure.sqlite_errorcode != sqlite3.SQLITE_ERROR:  # that is the code of an overflow
+                    raise
+        values: Iterable[Any]
+        if cls in (int, float):  # the sum of floats depends on their order
+            values = (cell for (cell,) in connection.execute(f"SELECT c{number} FROM {source} ORDER BY +id", cells))
+        else:  # a cell lacks the digits of a decimal after its point, such as the zero of 5.10
+            rows = connection.execute(f"SELECT record FROM {source}", cells)
+            values = (column.value(unpack_record(packed)) for (packed,) in rows)
+        return total(name, values, zero_of(name, cls))
 
-        def candidates() -> Iterator[str]:
-            nonlocal has_given_up
-            limit = 0
-            for walked, row in enumerate(self._table.walk(along, others + self._filters, is_descending)):
-                if walked == limit:
-                    limit = GROWTH * limit or FIRST_ROWS
-                    has_given_up = any(self._table.count([span], limit) < limit for span in others)
-                    has_given_up |= can_scan and SCAN_SPEEDUP * limit > self._table.summary.valid
-                    if has_given_up:
-                        return
-                if row[1]:
-                    yield row[0]
+    # -- for SQL -------------------------------------------------------------------------------------------------------
 
-        ids = self._matching_ids(candidates(), count)
-        return None if has_given_up else ids
+    def select_cells(self, names: Iterable[str]) -> str:
+        """Return a statement that selects the id, and these fields."""
+        cells = [f"c{self._column(name)[1]}" for name in names]
+        return f"SELECT {', '.join(['id', *cells])} FROM {self._names.rows}"
 
-    # -- reading records -----------------------------------------------------------------------------------------------
-
-    def _values_by_id(self, field: str) -> dict[str, Any]:
-        batches = self._matching(self._table.ids(self._narrowest_first()))
-        return {id: getattr(record, field) for batch in batches for id, record in batch.items()}
-
-    def _matching_ids(self, ids: Iterable[str], count: int | None) -> list[str]:
-        """Return at least the first ``count`` ids that meet the conditions which the mirror cannot answer."""
-        if not self._rest.conditions:
-            return list(islice(ids, count))
-        found: list[str] = []
-        for batch in self._matching(ids, READ_TOGETHER if count is None else count):
-            found += batch
-            if count is not None and len(found) >= count:
-                break
-        return found
-
-    def _matching(self, ids: Iterable[str], size: int = READ_TOGETHER) -> Iterator[dict[str, Any]]:
-        """Yield the records that meet those conditions, by id, in batches that grow from ``size``."""
-        unread = iter(ids)
-        while batch := list(islice(unread, min(size, READ_TOGETHER))):
-            yield self._rest.matching(dict(zip(batch, self._read(batch), strict=True)))
-            size = min(GROWTH * size, READ_TOGETHER)
+    def may_have_unfit(self, names: Iterable[str]) -> bool:
+        """Whether one of these fields has an unfit cell."""
+        marked = self.layout.marked
+        return bool(marked) and any((self._column(name)[1], UNFIT) in marked for name in names)
 
 
-def _is_ordered(kinds: set[str]) -> bool:
-    """Whether values of these kinds sort as their keys do."""
-    return len(kinds - {NONE}) <= 1 and kinds.isdisjoint((HASHED, UNHASHABLE, LONG))
+class Catalog:
+    """The layouts of a mirror's tables at one moment, by key."""
+
+    def __init__(self, raw: bytes) -> None:
+        self.raw = raw
+        self._layouts = msgspec.msgpack.decode(raw, type=dict[str, Layout])
+        self._lookups: dict[tuple[str, OutlinedModel], Lookup] = {}
+
+    def lookup(self, key: str, model: OutlinedModel) -> Lookup:
+        """Raises ``NotCurrent`` if the table is missing."""
+        lookup = self._lookups.get((key, model))
+        if lookup is None:
+            if key not in self._layouts:
+                raise NotCurrent
+            lookup = self._lookups[key, model] = Lookup(self._layouts[key], model)
+        return lookup

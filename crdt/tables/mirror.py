@@ -1,13 +1,17 @@
 """The mirror of a document: a local SQLite copy of its tables, for indexes and SQL. It can always be rebuilt.
 
-It begins in memory. A node moves it to a file once a table is large. If that file fails, all is built again in memory.
+It begins in memory. A node moves it to a file once a table is large, or other processes want to read it. If that file
+fails, all is built again in memory.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import closing, suppress
+from itertools import count
 from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
+
+import msgspec
 
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.tables import host
@@ -15,11 +19,12 @@ from gossamer.crdt.tables import host
 # SQLite is imported at the first query, so that a program without tables does not load it.
 if TYPE_CHECKING:
     from gossamer.crdt.tables.mirror_database import Connection, MirrorDatabase, Snapshot
-    from gossamer.crdt.tables.mirror_table import MirrorTable
+    from gossamer.crdt.tables.mirror_table import Layout, MirrorTable
 
 T = TypeVar("T")
 
-# Commits after which SQLite's write-ahead log is checkpointed. Each statement that follows a write makes one.
+# Commits after which SQLite's write-ahead log is checkpointed. Each read by SQL or by another process that
+# follows a write makes one.
 UNSYNCED_COMMITS_MAX = 128
 
 
@@ -29,6 +34,9 @@ class MirroredIndex(Protocol):
     @property
     def table(self) -> MirrorTable | None:
         """Its rows, if it has any in the present database."""
+
+    def shared_layout(self, doc: DocumentWriter) -> Layout | None:
+        """Make its rows current, if other processes read them and that is quick. Returns None otherwise."""
 
     def forget(self, is_intact: bool) -> None:
         """Give up its rows, since the database is being closed."""
@@ -47,12 +55,16 @@ class Mirror(Generic[IndexT]):
     """The database that the ``indexes`` of one document share."""
 
     def __init__(self) -> None:
-        self.indexes: dict[str, IndexT] = {}  # by the name of their table in the database
+        self.indexes: dict[str, IndexT] = {}  # by the key of their table
+        self.on_outdated: Callable[[], None] | None = None  # called once, when ``publish`` is due again
+        self.published: Collection[str] = ()  # the keys of the tables in the latest catalog
+        self.log_numbers = count(1)  # for the names of change logs
         self.lock = host.new_lock()  # a program may query on one of its threads while the node works on an index
         self.is_syncing = False  # ``sync`` is queued or running, so work that can wait should not write
         self.is_forked = False  # this process is a forked child of the node
         self._file_lock = host.new_lock()  # held while ``sync`` has a connection of its own
         self._database: MirrorDatabase | None = None
+        self._catalog = b""  # as it was last written to that database
         self._on_failure: Callable[[Exception], None] | None = None  # called if its file fails; None while in memory
 
     @property
@@ -62,15 +74,6 @@ class Mirror(Generic[IndexT]):
 
             self._database = MirrorDatabase(Connection())
         return self._database
-
-    def register(self, name: str, index: IndexT) -> str:
-        """Add ``index`` unless it is present. Returns its name, which is longer if another index has ``name``."""
-        while self.indexes.setdefault(name, index) is not index:
-            name += "+"
-        return name
-
-    def unregister(self, name: str) -> None:
-        del self.indexes[name]
 
     @property
     def is_in_file(self) -> bool:
@@ -86,7 +89,8 @@ class Mirror(Generic[IndexT]):
 
             try:
                 return work()
-            except (Failure, UnicodeDecodeError) as failure:  # the message of SQLite may quote damaged text
+            # The message of SQLite may quote damaged text, and a damaged record may not be MessagePack.
+            except (Failure, UnicodeDecodeError, msgspec.DecodeError) as failure:
                 self.close()
                 on_failure(failure)
                 return work()
@@ -100,6 +104,8 @@ class Mirror(Generic[IndexT]):
             database = self._database
             self._database = None
             self._on_failure = None
+            self._catalog = b""
+            self.report_outdated()
             for index in self.indexes.values():
                 index.forget(is_intact)
             if database is not None:
@@ -157,6 +163,8 @@ class Mirror(Generic[IndexT]):
                 self.close()
 
     def _switch_to(self, database: MirrorDatabase) -> None:
+        self.report_outdated()
+        self._catalog = b""
         with self._file_lock:
             if self._database is not None:
                 self._database.close()
@@ -171,6 +179,7 @@ class Mirror(Generic[IndexT]):
         self._file_lock = host.new_lock()
         self.is_syncing = False
         self.is_forked = True
+        self.on_outdated = None
         if self.is_in_file:
             self._database = None
             self.close()
@@ -186,6 +195,35 @@ class Mirror(Generic[IndexT]):
     def save(self, doc: DocumentWriter) -> None:
         """Commit to its file, with the work that is left. ``doc`` must have no open transaction."""
         self.guarded(lambda: self._commit(doc, is_thorough=True) if self.is_in_file else None)
+
+    def publish(self, doc: DocumentWriter, log_prefix: bytes) -> bool:
+        """Commit the current rows of the shared tables, with their catalog. Returns False if the file has failed.
+
+        ``doc`` must have no open transaction.
+        """
+        from gossamer.crdt.tables.mirror_database import CATALOG
+
+        def publish() -> None:
+            layouts = {}
+            for key, index in self.indexes.items() if self.is_in_file else ():
+                if (layout := index.shared_layout(doc)) is not None:
+                    layouts[key] = msgspec.structs.replace(layout, log=log_prefix + layout.log)
+            catalog = msgspec.msgpack.encode(layouts)
+            if catalog != self._catalog:
+                self.database.put_notes(CATALOG, {CATALOG: catalog})
+                self._catalog = catalog
+            self._commit(doc)
+            self.published = layouts.keys()
+
+        self.guarded(publish)
+        return self.is_in_file
+
+    def report_outdated(self) -> None:
+        """Note that what was published may no longer be true."""
+        on_outdated = self.on_outdated
+        self.on_outdated = None
+        if on_outdated is not None:
+            on_outdated()
 
     def _commit(self, doc: DocumentWriter, is_thorough: bool = False) -> None:
         for index in self.indexes.values() if self.is_in_file else ():
@@ -214,8 +252,9 @@ class Mirror(Generic[IndexT]):
 
         with self.lock:
             try:
+                used = {index.table.name for index in self.indexes.values() if index.table is not None}
                 for name in self.database.names():
-                    if name not in self.indexes or self.indexes[name].table is None:
+                    if name not in used:
                         self.database.drop(name)
             except (Failure, UnicodeDecodeError, AttributeError):  # a damaged name need not be a text
                 return False

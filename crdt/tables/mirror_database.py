@@ -1,7 +1,6 @@
-"""The SQLite database behind a document's query indexes. It has a ``MirrorTable`` for each, and two shared tables.
+"""The SQLite database behind a document's query indexes. It has a ``MirrorTable`` for each, and their notes.
 
-    unfit    the ids of the records that do not fit their model
-    notes    what is needed to continue after a restart, each after its checksum
+A note is what a later process needs to continue with the rows, after its checksum. One is the catalog for readers.
 
 All changes are one transaction until ``commit``. The methods raise ``Failure``.
 """
@@ -15,19 +14,15 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 Failure = sqlite3.Error
-CAN_ADD_IN_PLACE = sqlite3.sqlite_version_info >= (3, 25)  # adding cells to rows needs UPSERT and RENAME COLUMN
+FORMAT = 7  # of the file. Raise it when its tables change, or the rules by which cells follow from records
+PARAMETERS_MAX = 999  # SQLite's limit per statement before 3.32
 SHRINKING = "PRAGMA auto_vacuum = FULL"  # a commit returns the space of deleted rows. It must precede the first write
 BACKLOG_BYTES_MAX = 4 << 20  # size of writes that a copy in memory repeats; beyond that, a new copy is quicker
 
 Rows = list[Any]  # the parameters for each run of a statement
 
-UNFIT = '"mirror:unfit"'
-NOTES = '"mirror:notes"'
-_SCHEMA = (
-    f"CREATE TABLE IF NOT EXISTS {NOTES} (name, part, value, PRIMARY KEY (name, part))",
-    f"CREATE TABLE IF NOT EXISTS {UNFIT} (name, id, length, PRIMARY KEY (name, id)) WITHOUT ROWID",
-    f'CREATE INDEX IF NOT EXISTS "mirror:unfit:position" ON {UNFIT} (name, length, id)',
-)
+NOTES = 'main."mirror:notes"'
+CATALOG = "catalog"  # the name and the part of that note
 
 
 class Connection(sqlite3.Connection):
@@ -35,6 +30,13 @@ class Connection(sqlite3.Connection):
 
     def __init__(self, path: str = ":memory:", **options: Any) -> None:
         super().__init__(path, isolation_level=None, check_same_thread=False, **options)
+        self.views: dict[str, str] = {}  # the definitions of its temporary views, by name
+        self.is_open = True
+        self.has_functions = False  # those of statements
+
+    def close(self) -> None:
+        super().close()
+        self.is_open = False
 
     def __del__(self) -> None:
         try:
@@ -49,7 +51,6 @@ class Snapshot:
     def __init__(self, connection: Connection, version: object) -> None:
         self.connection = connection
         self.version = version
-        self.views: dict[str, str] = {}  # the definitions of its temporary views, by name
         self.backlog: list[bytes] = []  # the writes that a copy in memory lacks
 
     def catch_up(self) -> None:
@@ -104,6 +105,8 @@ class _Copies:
 class MirrorDatabase:
     """Wraps the connection. ``connect_again`` opens another in the mode "ro" or "rw", and is None in memory."""
 
+    failures = (Failure, UnicodeDecodeError)  # the message of SQLite may quote damaged text
+
     def __init__(self, connection: Connection, connect_again: Callable[[str], Connection] | None = None) -> None:
         self.connection = connection
         self.connect_again = connect_again
@@ -113,8 +116,11 @@ class MirrorDatabase:
         self._spare: list[Snapshot] = []  # unused copies of the current version
         self._copies = _Copies()
         self.execute(SHRINKING)
-        for statement in _SCHEMA:
-            self.execute(statement)
+        if not self.execute("SELECT 1 FROM sqlite_master LIMIT 1").fetchall():
+            self.execute(f"PRAGMA user_version = {FORMAT}")
+            self.execute(f"CREATE TABLE {NOTES} (name, part, value, PRIMARY KEY (name, part))")
+        elif self.execute("PRAGMA user_version").fetchall() != [(FORMAT,)]:
+            raise sqlite3.DatabaseError("another release has written this file")
 
     def write(self, statement: str, rows: Rows | None = None) -> None:
         """Run a statement that changes the database: once, or for each of ``rows``."""
@@ -142,44 +148,21 @@ class MirrorDatabase:
 
     def notes(self, name: str) -> dict[str, bytes]:
         """Return the notes of the table ``name``, by part."""
-        select = f"SELECT part, ifnull(CAST(value AS BLOB), x'') FROM {NOTES} WHERE name = ?"
-        notes = {}
-        for part, stored in self.execute(select, (name,)).fetchall():
-            if stored != _with_checksum(stored[4:]):
-                raise sqlite3.DatabaseError(f"the index metadata {part!r} is damaged")
-            notes[part] = stored[4:]
-        return notes
+        return read_notes(self.connection, name)
 
     def put_notes(self, name: str, notes: Mapping[str, bytes]) -> None:
         rows = [(name, part, _with_checksum(value)) for part, value in notes.items()]
         self.write(f"INSERT OR REPLACE INTO {NOTES} VALUES (?, ?, ?)", rows)
 
-    def names(self, prefix: str = "") -> list[str]:
-        """The tables with notes whose names begin with ``prefix``, the most recently written one first."""
-        select = f"SELECT name FROM {NOTES} WHERE name >= ? AND name < ? GROUP BY name ORDER BY max(rowid) DESC"
-        return [name for (name,) in self.execute(select, (prefix, prefix + "~"))]
+    def names(self) -> list[str]:
+        """The names of the ``MirrorTable``s."""
+        select = "SELECT name FROM main.sqlite_master WHERE type = 'table' AND name GLOB 'mirror:*:log'"
+        return [name.removesuffix(":log") for (name,) in self.execute(select).fetchall()]
 
     def drop(self, name: str) -> None:
-        self.write(f"DROP TABLE IF EXISTS {quoted(name)}")
-        for shared in (NOTES, UNFIT):
-            self.write(f"DELETE FROM {shared} WHERE name = ?", [(name,)])
-
-    def copy(self, source: str, name: str) -> None:
-        """Make a copy of the table ``source``, without its notes. SQLite copies equal indexes without sorting."""
-        self.drop(name)
-        select = "SELECT sql FROM sqlite_master WHERE tbl_name = ? ORDER BY rowid"
-        for (statement,) in self.execute(select, (source,)).fetchall():
-            self.write(statement.replace(source, name))  # the names of its indexes begin with its own
-        self.write(f"INSERT INTO {quoted(name)} SELECT * FROM {quoted(source)}")
-        self.write(f"INSERT INTO {UNFIT} SELECT ?, id, length FROM {UNFIT} WHERE name = ?", [(name, source)])
-
-    def rename_columns(self, name: str, renamed: Mapping[str, str]) -> None:
-        """Give columns of the table ``name`` other names, which they may take from each other."""
-        self._copies.follow(None)  # SQLite would also rewrite the views that a copy in memory has
-        for column in renamed:
-            self.write(f"ALTER TABLE {quoted(name)} RENAME COLUMN {column} TO former_{column}")
-        for column, new in renamed.items():
-            self.write(f"ALTER TABLE {quoted(name)} RENAME COLUMN former_{column} TO {new}")
+        for suffix in ("", ":marks", ":log"):
+            self.write(f"DROP TABLE IF EXISTS main.{quoted(name + suffix)}")
+        self.write(f"DELETE FROM {NOTES} WHERE name = ?", [(name,)])
 
     # -- snapshots -----------------------------------------------------------------------------------------------------
 
@@ -218,6 +201,20 @@ def _run(connection: Connection, statement: str, rows: Rows | None) -> None:
 def quoted(name: str) -> str:
     """Return ``name`` as an identifier in SQL."""
     return '"' + name.replace('"', '""') + '"'
+
+
+def placeholders(count: int) -> str:
+    return ", ".join("?" * count)
+
+
+def read_notes(connection: Connection, name: str) -> dict[str, bytes]:
+    select = f"SELECT part, ifnull(CAST(value AS BLOB), x'') FROM {NOTES} WHERE name = ?"
+    notes = {}
+    for part, stored in connection.execute(select, (name,)).fetchall():
+        if stored != _with_checksum(stored[4:]):
+            raise sqlite3.DatabaseError(f"the index metadata {part!r} is damaged")
+        notes[part] = stored[4:]
+    return notes
 
 
 def _with_checksum(value: bytes) -> bytes:

@@ -65,9 +65,6 @@ class PlainModel(Hashable, Protocol):
     def record(self, plain: Value) -> Any:
         """An object with the fields as attributes. Raises ``InvalidValue`` if ``plain`` does not fit."""
 
-    def records(self, plains: list[Value]) -> list[Any] | None:
-        """Like ``record`` for each, but quicker. None means that the caller must convert them one by one."""
-
     def normalised(self, plain: Value) -> Value:
         """A stored record as this model would write it: with its defaults, and without the fields of other versions."""
 
@@ -109,11 +106,7 @@ class Model:
         self._reads_batches = not (self._needs_copy or self._needs_fitting or any(map(_has_code, converter.forms)))
         self._checks_batches = self._reads_batches and all(map(_has_only_scalars, self.forms.values()))
         self._defaults = UnstableDefaults(converter, self.converted) if converter.has_factories else None
-
-    @property
-    def has_made_defaults(self) -> bool:
-        """Whether a ``default_factory`` has supplied a field that a stored record lacked."""
-        return self._defaults is not None and self._defaults.were_made
+        self.is_decodable = self._reads_batches and self._defaults is None  # straight from MessagePack, by msgspec
 
     def plain(self, record: Any, sources: Sources) -> Value:
         """The plain form of a record, with all its fields. Adds to ``sources``."""
@@ -213,16 +206,16 @@ class Model:
             wrong.below(id)
             raise
 
-    def record(self, plain: Value) -> Any:
-        """Build a record from its plain form. Raises ``InvalidValue``."""
-        record = self.converted(plain)
+    def record(self, plain: Value, is_copy: bool = False) -> Any:
+        """Build a record from its plain form, which it may use up if that ``is_copy``. Raises ``InvalidValue``."""
+        record = self.converted(plain, is_copy and self._defaults is None)
         if self._defaults is not None:
             self._defaults.note(plain, record)
         return record
 
-    def converted(self, plain: Value) -> Any:
+    def converted(self, plain: Value, is_copy: bool = False) -> Any:
         """Like ``record``, for a record that the program does not see."""
-        if self._needs_copy:
+        if self._needs_copy and not is_copy:
             plain = _as_value(plain)
         has_unknown = self._forbids_unknown and type(plain) is dict and not plain.keys() <= self.shape.fields.keys()
         if self._needs_fitting or has_unknown:
@@ -233,6 +226,7 @@ class Model:
             raise _invalid_value(error) from error
 
     def records(self, plains: list[Value]) -> list[Any] | None:
+        """Like ``record`` for each, but quicker. None means that the caller must convert them one by one."""
         records = self._converted_all(plains)
         if records is not None and self._defaults is not None:
             for plain, record in zip(plains, records, strict=True):

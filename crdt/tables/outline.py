@@ -1,7 +1,7 @@
 """Serialises a record class as a schema (an outline), so that a node without the class can serve a client's table.
 
 Validators cannot be sent. So the node checks only what the outline describes, and passes each record that fails to the
-client, which decides. If the model has further checks, the client also validates each record that a query counts.
+reader, which has the class and decides (``table_reader``).
 """
 
 from __future__ import annotations
@@ -120,17 +120,18 @@ def has_all_defaults(outline: TypeOutline) -> bool:
     return has_defaults and all(map(has_all_defaults, (*outline.parts, *(field.type for field in outline.fields))))
 
 
-def has_validators(model: Model) -> bool:
-    """Whether a class or an annotation in ``model`` may refuse or change a value by code of its own."""
-    metadata: list[Any] = []
-    for form in model.all_forms:
-        if form.kind in ("structure", "model"):
-            if _has_own_code(form.cls):
-                return True
-            metadata += [item for field in model_fields(form.cls).values() for item in field.metadata]
-        if get_origin(form.annotation) is Annotated:
-            metadata += get_args(form.annotation)[1:]
-    return any("" in settings or "func" in settings for settings in map(_settings_of, metadata))
+def incomplete_fields(model: Model) -> set[str]:
+    """The names of the fields that the model may refuse or change by rules which its outline lacks."""
+    if _has_own_code(model.cls):
+        return set(model.forms)
+    declared = model_fields(model.cls)
+    names = set()
+    for name, key, form, _ in model.root.fields:
+        writer = _TypeWriter()
+        writer.describe(form, tuple(getattr(declared.get(key), "metadata", ())), (model.root,))
+        if name and not writer.is_complete:
+            names.add(name)
+    return names
 
 
 def shape_outlines(root: Shape, *, is_declared: bool = False) -> tuple[ShapeOutline, ...]:

@@ -15,17 +15,13 @@ from gossamer.crdt.tables.outline import LIMITS, FieldOutline, Outline, ShapeOut
 from gossamer.crdt.tables.shape import SPELLED_TYPES, Shape
 from gossamer.crdt.typed.plain import is_same
 
-# All clients of a process share the cache. Indexes are kept by model object, so an outline that was evicted gets a new
-# index at its next use.
+# All clients of a process share the cache. Columns are identified by their content, so an outline that was evicted
+# finds them again.
 OUTLINES_CACHED = 256
 
 
 class OutlinedModel:
-    """The ``PlainModel`` of an outline. Its records have only the scalar fields, which are the ``columns``.
-
-    A field that is not stored has its declared default. But the code of a model may compute it from other fields, as
-    after a rename. So ``absences`` has, for each such column, an attribute that is true in a record that lacks it.
-    """
+    """The ``PlainModel`` of an outline. Its records have only the scalar fields, which are the ``columns``."""
 
     def __init__(self, outline: Outline) -> None:
         self.outline = outline
@@ -35,46 +31,23 @@ class OutlinedModel:
         self.columns = {field.name: field for field in outline.type.fields if field.type.is_scalar}
         self.time_keys = tuple(field.key for field in outline.type.fields if field.type.kind in ("datetime", "time"))
         self._type = outline.type
-        self._defaults = {field.key: field.default[0] for field in outline.type.fields if field.default}
-        optional = [name for name, field in self.columns.items() if field.default and not outline.is_complete]
-        self.absences = {name: f"{name} is absent" for name in optional}
 
     def record(self, plain: Value) -> Any:
         """Return the scalar fields as attributes. Raises ``InvalidValue`` if ``plain`` does not fit."""
-        fields = _read(self._type, known_fields(self.shape, plain) if self.shape.is_nested else plain)
+        fields = read_value(self._type, known_fields(self.shape, plain) if self.shape.is_nested else plain)
         for field in self._type.fields:
             if field.key not in fields:
                 raise InvalidValue(f"the record lacks {field.key!r}, and its default needs the model's class")
-        values = {name: fields[field.key] for name, field in self.columns.items()}
-        for name, absence in self.absences.items():
-            values[absence] = self.columns[name].key not in plain
-        return SimpleNamespace(**values)
-
-    def records(self, plains: list[Value]) -> list[Any] | None:
-        if self.shape.is_nested or not self.columns or set(map(type, plains)) != {dict}:
-            return None
-        try:
-            fields = {field.name: _read_column(field, plains) for field in self._type.fields}
-        except (KeyError, msgspec.ValidationError, ValueError, TypeError, ArithmeticError, InvalidValue):
-            return None
-        columns = {name: fields[name] for name in self.columns}
-        for name, absence in self.absences.items():
-            key = self.columns[name].key
-            columns[absence] = [key not in plain for plain in plains]
-        return [SimpleNamespace(**dict(zip(columns, row))) for row in zip(*columns.values())]  # noqa: B905
+        return SimpleNamespace(**{name: fields[field.key] for name, field in self.columns.items()})
 
     def normalised(self, plain: Value) -> Value:
         return _as_written(self._type, known_fields(self.shape, plain))
-
-    def field_value(self, field: FieldOutline, plain: Value) -> Any:
-        """Return a field of a record that fits, with its nested scalars in their classes."""
-        return _read(field.type, (self._defaults | known_fields(self.shape, plain))[field.key])
 
     def column_value(self, name: str, plain: Value) -> Any:
         """``plain`` as the column ``name`` would hold it, whatever the limits of its field. Raises ``InvalidValue``."""
         kind = self.column(name).type.kind
         is_number = kind in ("int", "float") and type(plain) in (int, float)
-        return plain if plain is None or is_number or kind == "choice" else _read(TypeOutline(kind), plain)
+        return plain if plain is None or is_number or kind == "choice" else read_value(TypeOutline(kind), plain)
 
     def column(self, name: str) -> FieldOutline:
         """Return the scalar field ``name``. Raises ``InvalidValue`` if there is none."""
@@ -137,12 +110,15 @@ def _as_written(outline: TypeOutline, plain: Value) -> Value:
     return plain
 
 
-def _read(outline: TypeOutline, plain: Value) -> Any:
-    """Check ``plain`` against ``outline``, and convert its scalars to their classes. Raises ``InvalidValue``."""
+def read_value(outline: TypeOutline, plain: Value, is_whole: bool = False) -> Any:
+    """Check ``plain`` against ``outline``, and convert its scalars to their classes. Raises ``InvalidValue``.
+
+    A missing field whose default only the class knows is left out of the result, or raises if that must be whole.
+    """
     if plain is None and outline.is_optional:
         return None
     try:
-        value = _convert(outline, plain)
+        value = _convert(outline, plain, is_whole)
         is_within = all(LIMITS[name](value, limit) for name, limit in outline.limits.items())
     except (msgspec.ValidationError, ValueError, TypeError, ArithmeticError) as wrong:
         raise wrong if isinstance(wrong, InvalidValue) else InvalidValue(str(wrong)) from None
@@ -151,18 +127,7 @@ def _read(outline: TypeOutline, plain: Value) -> Any:
     return value
 
 
-def _read_column(field: FieldOutline, plains: list[Value]) -> list[Any]:
-    """Like ``_read`` for one field of each record, but with the errors of msgspec, and ``KeyError``."""
-    key = field.key
-    values = [plain.get(key, *field.default) for plain in plains] if field.default else [it[key] for it in plains]
-    cls = field.type.cls
-    if cls is None or field.type.limits:
-        return [_read(field.type, value) for value in values]
-    converted: list[Any] = msgspec.convert(values, list[cls | None if field.type.is_optional else cls])  # type: ignore[misc]
-    return converted
-
-
-def _convert(outline: TypeOutline, plain: Value) -> Any:
+def _convert(outline: TypeOutline, plain: Value, is_whole: bool) -> Any:
     cls = outline.cls
     if cls is not None:
         return plain if type(plain) is cls else msgspec.convert(plain, cls)
@@ -170,26 +135,34 @@ def _convert(outline: TypeOutline, plain: Value) -> Any:
         case "choice" if not any(is_same(choice, plain) for choice in outline.choices):
             raise InvalidValue(f"Invalid enum value {plain!r:.100}")
         case "list":
-            return [_read(outline.parts[0], item) for item in msgspec.convert(plain, list)]
+            return [read_value(outline.parts[0], item, is_whole) for item in msgspec.convert(plain, list)]
         case "tuple":
-            return [_read(part, item) for part, item in zip(outline.parts, msgspec.convert(plain, list), strict=True)]
+            items = zip(outline.parts, msgspec.convert(plain, list), strict=True)
+            return [read_value(part, item, is_whole) for part, item in items]
         case "dict":
             keys, entries = outline.parts
-            return {_read(keys, key): _read(entries, entry) for key, entry in msgspec.convert(plain, dict).items()}
+            pairs = msgspec.convert(plain, dict).items()
+            return {read_value(keys, key): read_value(entries, entry, is_whole) for key, entry in pairs}
         case "structure":
-            return _read_fields(outline.fields, msgspec.convert(plain, dict))
+            return _read_fields(outline.fields, msgspec.convert(plain, dict), is_whole)
     return plain
 
 
-def _read_fields(fields: tuple[FieldOutline, ...], plain: dict[str, Value]) -> dict[str, Any]:
+def _read_fields(fields: tuple[FieldOutline, ...], plain: dict[str, Value], is_whole: bool) -> dict[str, Any]:
     values = {}
     for field in fields:
         try:
             if field.key in plain or field.default:
-                values[field.key] = _read(field.type, plain.get(field.key, *field.default))
-            elif field.is_required:
-                raise InvalidValue("a required field is missing")
+                values[field.key] = read_value(field.type, plain.get(field.key, *field.default), is_whole)
+            elif field.is_required or is_whole:
+                raise missing_field(field)
         except InvalidValue as wrong:
             wrong.below(field.key)
             raise
     return values
+
+
+def missing_field(field: FieldOutline) -> InvalidValue:
+    if field.is_required:
+        return InvalidValue("a required field is missing")
+    return InvalidValue("the field is missing, and its default needs the model's class: store it with `fill`")

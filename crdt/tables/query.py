@@ -1,4 +1,4 @@
-"""The semantics of table queries: how records are filtered, sorted and summed. ``lookup`` adds the use of indexes."""
+"""The semantics of table queries: how records are filtered, sorted and summed. ``lookup`` does the same in SQLite."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ from decimal import Decimal
 from enum import Enum
 from typing import Any, TypeAlias
 from uuid import UUID
+
+import msgspec
 
 from gossamer.crdt.core.errors import InvalidValue
 
@@ -43,8 +45,7 @@ class Range:
         return bool((self.low is None or self.low <= value) and (self.high is None or value < self.high))
 
 
-@dataclass(frozen=True, slots=True)
-class Query:
+class Query(msgspec.Struct, frozen=True):
     """``conditions`` has a value or a ``Range`` for some fields. Without ``order``, records are ordered by id."""
 
     conditions: Mapping[str, Any]
@@ -57,6 +58,11 @@ class Query:
     def end(self) -> int | None:
         """How many records lie before the end of the result."""
         return None if self.limit is None else self.offset + self.limit
+
+    @property
+    def fields(self) -> tuple[str, ...]:
+        """The fields that it filters and sorts by."""
+        return (*self.conditions,) if self.order is None else (*self.conditions, self.order)
 
     def matches(self, id: str, value_of: Getter) -> bool:
         """Whether the record meets all conditions.
@@ -78,19 +84,6 @@ class Query:
         if incomparable is not None:
             raise incomparable
         return True
-
-    def matching(self, records: dict[str, Any]) -> dict[str, Any]:
-        """Return the records for which ``matches`` is true, by id."""
-        for field, wanted in self.conditions.items():
-            if type(wanted) is not Range:  # this is ten times as fast as a call for each record
-                records = {id: record for id, record in records.items() if getattr(record, field) == wanted}
-        if Range not in map(type, self.conditions.values()):
-            return records
-
-        def value_of(id: str, field: str) -> Any:
-            return getattr(records[id], field)
-
-        return {id: record for id, record in records.items() if self.matches(id, value_of)}
 
     def arranged(self, ids: Iterable[str], value_of: Getter) -> list[str]:
         """The result, given the ids of all records that match. Raises ``InvalidValue``."""

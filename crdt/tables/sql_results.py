@@ -27,11 +27,11 @@ _NESTED = ("list", "tuple", "dict", "structure", "model")
 
 
 class SqlResult(NamedTuple):
-    """The result of a statement. ``left_out`` counts the invalid records of each table that it reads."""
+    """The result of a statement. For each table that it reads, ``unfit`` counts the rows with a NULL for a bad cell."""
 
     columns: tuple[str, ...]
     rows: list[tuple[Cell, ...]]
-    left_out: dict[str, int]
+    unfit: dict[str, int]
     fields_read: Mapping[str, tuple[str, ...]]  # by table
 
 

@@ -3,27 +3,21 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, KeysView, Sequence, ValuesView
-from contextlib import suppress
-from functools import lru_cache, partial
+from collections.abc import Iterable, KeysView, Sequence, ValuesView
+from functools import lru_cache
 from typing import Any, NamedTuple
 
 from gossamer.crdt.core.errors import InvalidValue
-from gossamer.crdt.core.value import Value
 from gossamer.crdt.tables.cells import Affinity, Cell, cell_of
+from gossamer.crdt.tables.columns import affinity_of
+from gossamer.crdt.tables.described_model import outlined
 from gossamer.crdt.tables.model import Model, PlainModel
-from gossamer.crdt.tables.outline import TypeOutline, outline_of
 from gossamer.crdt.tables.outlined_model import OutlinedModel
 from gossamer.crdt.typed.fields import TYPES_CACHED
 
 ID_COLUMN = "_id"
 _JSON_OF_PARAMETER = re.compile(r"json\w*\s*\(\s*\?", re.IGNORECASE)
 _COMPARED = r"""[]"`]?\s*([=!<>]+|is(\s+not)?)\s*\?"""  # with a parameter; it follows the name of a column
-_AFFINITIES: dict[str, Affinity] = {
-    **dict.fromkeys(("int", "bool"), "INTEGER"),
-    **dict.fromkeys(("float", "Decimal", "timedelta"), "REAL"),
-    **dict.fromkeys(("str", "datetime", "date", "time", "UUID"), "TEXT"),
-}
 
 
 class TableModel(NamedTuple):
@@ -31,37 +25,23 @@ class TableModel(NamedTuple):
 
     model: Model | OutlinedModel
     index: tuple[str, ...] = ()  # type: ignore[assignment]
-    strict: bool | None = None
+    is_strict: bool = True
 
 
 class Column(NamedTuple):
-    """A field. ``read`` takes it from a stored record, if the model's records lack it."""
+    """A field."""
 
     name: str
     type: Affinity
-    read: Callable[[Value], Any] | None = None
-    kind: str = "any"  # as in ``TypeOutline``
+    kind: str  # as in ``TypeOutline``
 
 
 @lru_cache(TYPES_CACHED)
 def columns_of(model: PlainModel) -> list[Column]:
     """Return a column for each field of ``model``, in their order."""
-    if isinstance(model, OutlinedModel):
-        fields = model.outline.type.fields
-        nested = {field.name: partial(model.field_value, field) for field in fields if field.name not in model.columns}
-        return [Column(field.name, _affinity(field.type), nested.get(field.name), field.type.kind) for field in fields]
-    assert isinstance(model, Model)
-    types = dict.fromkeys(model.forms, TypeOutline("any"))
-    with suppress(InvalidValue):  # an enum has a member that cannot be stored
-        types |= {field.name: field.type for field in outline_of(model).type.fields}
-    return [Column(name, _affinity(types[name]), kind=types[name].kind) for name in model.forms]
-
-
-def _affinity(outline: TypeOutline) -> Affinity:
-    if outline.kind != "choice":
-        return _AFFINITIES.get(outline.kind, "")
-    classes = {type(choice) for choice in outline.choices if choice is not None}
-    return "TEXT" if classes == {str} else "INTEGER" if classes == {int} else ""
+    types = {field.name: field.type for field in outlined(model).outline.type.fields}
+    names = model.forms if isinstance(model, Model) else types  # the outline of a struct also has its tag
+    return [Column(name, affinity_of(types[name]), types[name].kind) for name in names]
 
 
 def parameter_cells(statement: str, parameters: Sequence[Any], models: Iterable[PlainModel]) -> tuple[Cell, ...]:

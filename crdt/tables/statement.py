@@ -1,4 +1,4 @@
-"""Validates and runs a caller's read-only SQL on a snapshot of the mirror, the SQLite copy of a document's tables.
+"""Validates a caller's read-only SQL for the mirror, the SQLite copy of a document's tables.
 
 SQLite's authorizer does not see every read: it misses the columns of ``USING``, for example. So a statement is first
 compiled in an empty database that has only the views which the caller may read. It runs only if it compiles there too,
@@ -7,37 +7,29 @@ and so it cannot name any table of the mirror.
 
 from __future__ import annotations
 
-import marshal
 import re
 import sqlite3
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
 from typing import Any, NamedTuple
 
 from gossamer.crdt.core.errors import InvalidValue
-from gossamer.crdt.tables.cells import Cell
-from gossamer.crdt.tables.mirror_database import Connection, Snapshot, quoted
+from gossamer.crdt.tables.columns import FIELDS_MAX
+from gossamer.crdt.tables.mirror_database import Connection, quoted
 from gossamer.crdt.tables.sql_functions import add_functions
 from gossamer.crdt.tables.sql_tables import ID_COLUMN
 
 STATEMENT_BYTES_MAX = 100_000
-ROWS_MAX = 1_000_000
-RESULT_BYTES_MAX = 64 << 20
 VALUE_BYTES_MAX = 16 << 20
 ROW_BYTES_MAX = 256 << 20  # SQLite builds a whole row before it can be measured, so each column gets a share of this
 PATTERN_BYTES_MAX = 1000  # limits LIKE and GLOB, which cannot be interrupted within one value
-FIELDS_MAX = 600  # an indexed field takes three of SQLite's 2,000 columns
-PROGRESS_STEPS = 1_000_000  # SQLite VM instructions between two callbacks to Python; about 10 ms
-BATCH_ROWS = 128  # of ``read_table``
 NAMES_LISTED = 100  # in an error
 
 _READING = {sqlite3.SQLITE_SELECT, sqlite3.SQLITE_READ, sqlite3.SQLITE_FUNCTION, sqlite3.SQLITE_RECURSIVE}
 _UNSAFE_FUNCTIONS = {"load_extension", "fts3_tokenizer"}
 _TABLE_FUNCTIONS = ("json_each", "json_tree")
-_NO_LIMIT = (1 << 31) - 1  # SQLite lowers it to its own
 _SCHEMA_PAGE = 1  # the root of `sqlite_master`
-_DAMAGE = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
 _IMPLICIT_JOIN = re.compile(r"\b(using|natural)\b", re.IGNORECASE)  # SQLite does not report the columns that it reads
 _READ_ONLY = "A statement must be one SELECT, and cannot write"
 
@@ -53,10 +45,6 @@ class Checked(NamedTuple):
     fields_read: Fields  # those on which its result may depend
 
 
-class MirrorDamaged(Exception):
-    """The file of the mirror is damaged."""
-
-
 def check(text: str, parameters: int, fields: Fields) -> Checked:
     """Compile a statement with this many ``parameters``. Raises ``InvalidValue``."""
     obstacles = unreadable_tables(fields)
@@ -70,13 +58,13 @@ def check(text: str, parameters: int, fields: Fields) -> Checked:
             cells = ", ".join(["cell"] * (1 + len(fields[key])))
             empty.execute(view(key, fields[key], f"SELECT {cells} FROM main.{quoted(stub)}"))
         add_functions(empty)
-        allowed = _open_table_functions(empty)
-        _restrict(empty, VALUE_BYTES_MAX, read.add)
+        allowed = open_table_functions(empty)
+        restrict(empty, VALUE_BYTES_MAX, read.add)
         _refuse_named_parameters(empty, text)
         try:
             program = empty.execute(f"EXPLAIN {text}", [None] * parameters).fetchall()
         except (sqlite3.Error, ValueError) as wrong:
-            raise InvalidValue(f"{_reason(wrong)}. {_READ_ONLY}. {_known(fields, named, obstacles)}") from None
+            raise InvalidValue(f"{reason_of(wrong)}. {_READ_ONLY}. {_known(fields, named, obstacles)}") from None
     width = 0
     for _, opcode, _, second, *rest in program:
         if (opcode == "OpenRead" and second == _SCHEMA_PAGE) or (opcode == "VOpen" and rest[1] not in allowed):
@@ -110,67 +98,7 @@ def view(key: str, fields: Sequence[str], select: str) -> str:
     return f"CREATE TEMP VIEW {quoted(key)} ({', '.join(map(quoted, (ID_COLUMN, *fields)))}) AS {select}"
 
 
-def run(
-    snapshot: Snapshot,
-    views: dict[str, str],
-    checked: Checked,
-    parameters: Sequence[Cell],
-    must_end: Callable[[], bool],
-) -> tuple[tuple[str, ...], list[tuple[Cell, ...]]]:
-    """Return the names of the columns, and the rows. Raises ``InvalidValue`` and ``MirrorDamaged``.
-
-    ``must_end`` is asked after each ``PROGRESS_STEPS``. After an error, the snapshot must be closed.
-    """
-    connection = snapshot.connection
-    try:
-        _prepare(snapshot, views)
-        _restrict(connection, checked.value_bytes_max, lambda _: None)
-        connection.set_progress_handler(must_end, PROGRESS_STEPS)
-        with closing(connection.execute(checked.text, parameters)) as cursor:
-            return _column_names(cursor), _fetch(cursor)
-    except (sqlite3.Error, UnicodeDecodeError) as wrong:
-        code = getattr(wrong, "sqlite_errorcode", 0) & 0xFF
-        if code in _DAMAGE:
-            raise MirrorDamaged(str(wrong)) from None
-        if code == sqlite3.SQLITE_TOOBIG:
-            raise InvalidValue(f"a value of the statement exceeds {checked.value_bytes_max:,} bytes") from None
-        raise InvalidValue(f"the statement failed: {_reason(wrong)}") from None
-    finally:
-        connection.set_progress_handler(None, 0)
-
-
-def read_table(snapshot: Snapshot, views: dict[str, str], key: str) -> Iterator[list[tuple[Cell, ...]]]:
-    """Yield all rows of a table in batches, without a statement's limits. Raises ``MirrorDamaged``."""
-    try:
-        _prepare(snapshot, views)
-        cursor = snapshot.connection.execute(f"SELECT * FROM temp.{quoted(key)}")
-        while rows := cursor.fetchmany(BATCH_ROWS):
-            yield rows
-    except sqlite3.Error as wrong:
-        if getattr(wrong, "sqlite_errorcode", 0) & 0xFF in _DAMAGE:
-            raise MirrorDamaged(str(wrong)) from None
-        raise
-
-
-def _prepare(snapshot: Snapshot, views: dict[str, str]) -> None:
-    """Lift the restrictions of the last statement, bring the snapshot up to date, and define its views."""
-    connection = snapshot.connection
-    connection.set_authorizer(None)
-    connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, _NO_LIMIT)
-    connection.execute("PRAGMA query_only = OFF")
-    snapshot.catch_up()
-    if not snapshot.views:
-        add_functions(connection)
-        _open_table_functions(connection)
-    if snapshot.views != views:
-        for key in snapshot.views:
-            connection.execute(f"DROP VIEW temp.{quoted(key)}")
-        for definition in views.values():
-            connection.execute(definition)
-        snapshot.views = views
-
-
-def _open_table_functions(connection: Connection) -> set[str]:
+def open_table_functions(connection: Connection) -> set[str]:
     """Use each table-valued function once, since that counts as a write. Returns their names in compiled SQL."""
     names = set()
     for function in _TABLE_FUNCTIONS:
@@ -180,7 +108,7 @@ def _open_table_functions(connection: Connection) -> set[str]:
     return names
 
 
-def _restrict(connection: Connection, value_bytes_max: int, on_read: Callable[[tuple[str, str]], None]) -> None:
+def restrict(connection: Connection, value_bytes_max: int, on_read: Callable[[tuple[str, str]], None]) -> None:
     def authorize(action: int, table: Any, name: Any, *_: object) -> int:
         if action == sqlite3.SQLITE_READ:
             on_read((table, name))
@@ -192,26 +120,6 @@ def _restrict(connection: Connection, value_bytes_max: int, on_read: Callable[[t
     connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, value_bytes_max)
     connection.setlimit(sqlite3.SQLITE_LIMIT_LIKE_PATTERN_LENGTH, PATTERN_BYTES_MAX)
     connection.set_authorizer(authorize)
-
-
-def _column_names(cursor: sqlite3.Cursor) -> tuple[str, ...]:
-    names = tuple(column[0] for column in cursor.description)
-    for name, count in Counter(names).items():
-        if count > 1:
-            raise InvalidValue(f"the result has {count} columns named {name!r:.80}: rename them with AS")
-    return names
-
-
-def _fetch(cursor: sqlite3.Cursor) -> list[tuple[Cell, ...]]:
-    rows: list[tuple[Cell, ...]] = []
-    size = 0
-    for row in cursor:
-        size += len(marshal.dumps(row))  # the quickest way to measure it
-        if size > RESULT_BYTES_MAX or len(rows) == ROWS_MAX:
-            limit = f"{RESULT_BYTES_MAX >> 20} MiB" if size > RESULT_BYTES_MAX else f"{ROWS_MAX:,} rows"
-            raise InvalidValue(f"the result exceeds {limit}: select less, or read it in parts with LIMIT")
-        rows.append(row)
-    return rows
 
 
 # -- names -------------------------------------------------------------------------------------------------------------
@@ -253,6 +161,6 @@ def _known(fields: Fields, named: list[str], obstacles: Mapping[str, str]) -> st
     return f"The known tables are {', '.join(listed[:NAMES_LISTED])}{', …' * (len(listed) > NAMES_LISTED)}"
 
 
-def _reason(error: Exception) -> str:
+def reason_of(error: Exception) -> str:
     """Return SQLite's message. It may quote the statement or a value, so control characters are escaped."""
     return "".join(char if char.isprintable() else repr(char)[1:-1] for char in str(error)[:300]).rstrip(".")

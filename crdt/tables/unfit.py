@@ -6,29 +6,24 @@ from collections.abc import Hashable
 
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.tables import host
-from gossamer.crdt.tables.model import Model, PlainModel
 
 # The most warnings for one table. A cause is an error message and its field. The message of a validator may contain
 # the value, so without a limit each record could log a warning.
 CAUSES_MAX = 10
 
 
-def is_strict(model: PlainModel, strict: bool | None) -> bool:
-    """Whether queries raise for a record that does not fit. ``strict`` is the argument of ``table``."""
-    from gossamer.crdt.tables.outline import has_validators
-
-    return isinstance(model, Model) and has_validators(model) if strict is None else strict
-
-
 def query_error(key: str, id: str, error: InvalidValue) -> InvalidValue:
-    """The error that a query of a strict table raises for the record ``id``."""
-    wrong = InvalidValue(f"{error.rule}. `invalid()` lists such records, and with `strict=False` queries skip them")
+    """The error that a query raises for the record ``id``."""
+    wrong = InvalidValue(
+        f"{error.rule}. `invalid()` lists such records. With `strict=False`, queries skip them, and read their missing "
+        "and invalid fields as None"
+    )
     wrong.path = (key, id, *error.path)
     return wrong
 
 
 class UnfitLog:
-    """Logs one warning for each cause."""
+    """Logs the records that a watch or ``fill`` skips: one warning for each cause."""
 
     def __init__(self, key: str) -> None:
         self._key = key
@@ -47,8 +42,8 @@ class UnfitLog:
         while self._unreported:
             id, reason = self._unreported.pop(0)
             host.warn(
-                f"the record {id!r:.80} of the table {self._key!r} does not fit its model, so queries leave it out: "
-                f"{reason!r:.400}. `invalid()` lists all such records, and with `strict=True` queries raise instead"
+                f"the record {id!r:.80} of the table {self._key!r} does not fit its model: {reason!r:.400}. "
+                "`invalid()` lists all such records. Watches and `fill` skip them, unless the table has `strict=True`"
             )
 
 

@@ -29,7 +29,6 @@ class UnstableDefaults:
     """Compares what the factories of one model make for stored records. It logs once for each field."""
 
     def __init__(self, converter: Converter, convert: Callable[[Value], Any]) -> None:
-        self.were_made = False  # whether any record has needed a factory
         self._convert = convert
         self._first: dict[tuple[type, str], _FirstRead] = {}
         self._settled: set[tuple[type, str]] = set()
@@ -44,7 +43,6 @@ class UnstableDefaults:
         if type(plain) is not dict or (self._keys <= plain.keys() and not self._is_nested):
             return
         for keys, made in made_parts(plain, record):
-            self.were_made = True
             _, name = made.field
             if not name or made.field in self._settled:
                 continue

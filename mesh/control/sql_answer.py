@@ -23,9 +23,9 @@ class SqlAnswer:
     columns: list[str] = field(default_factory=list)
     rows: list[tuple[Any, ...]] = field(default_factory=list)
     seen: list[str] | None = None  # a request with this waits for the next result
-    left_out: dict[str, int] = field(default_factory=dict)  # how many records do not fit the model, by table
+    unfit: dict[str, int] = field(default_factory=dict)  # the rows with a NULL for an unfit cell, by table
     unchecked: list[str] = field(default_factory=list)  # the tables whose model has rules that the member lacks
-    fields_read: dict[str, list[str]] = field(default_factory=dict)  # by table; a member of 0.8 omits them
+    fields_read: dict[str, list[str]] | None = None  # by table; a member of 0.8 omits them
     why_empty: str | None = None  # a warning about a private space whose other members are offline
 
     def take(self, item: dict[str, Any] | bytes | None) -> None:
@@ -36,9 +36,9 @@ class SqlAnswer:
             self.columns = item["columns"]
             self.rows = []
             self.seen = item["seen"]
-            self.left_out = item["left_out"]
+            self.unfit = item["left_out"]  # a member of 0.8 leaves these rows out
             self.unchecked = item["unchecked"]
-            self.fields_read = item.get("fields_read", {})
+            self.fields_read = item.get("fields_read")
             self.why_empty = item.get("why_empty")
 
     def warnings(self) -> Iterator[tuple[tuple[str, str], str]]:
@@ -52,9 +52,9 @@ class SqlAnswer:
                 "computed field"
             )
             yield (key, "unchecked"), text
-        for key, count in self.left_out.items():
+        for key, count in self.unfit.items():
             text = (
-                f"SQL leaves out {count:,} of the records in the table {key!r}. They do not fit its model, as "
-                "`invalid()` shows, or lack a field whose default is a factory, which `fill` can store"
+                f"{count:,} of the records in the table {key!r} have a missing or invalid value, which this result "
+                "lacks. `invalid()` lists them, and `fill` can store a missing field"
             )
-            yield (key, "left out"), text
+            yield (key, "unfit"), text

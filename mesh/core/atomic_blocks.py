@@ -200,6 +200,11 @@ def in_turn(call: Callable[[], Any]) -> Any:
             edit_is_open.wait()
 
 
+def has_open_edits() -> bool:
+    """Whether any thread has an edit open, on any loop."""
+    return bool(_OPEN)
+
+
 def own_edit(thread: LoopThread) -> OpenEdit | None:
     """The edit that the current thread has open on that loop."""
     edit = _OPEN.get(thread._loop)

@@ -10,13 +10,14 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from gossamer.crdt import Document, InvalidValue
-from gossamer.crdt.tables.cells import Cell
 from gossamer.crdt.tables.index import Index
-from gossamer.crdt.tables.mirror_database import Connection, Failure, Snapshot
+from gossamer.crdt.tables.mirror import Mirror
+from gossamer.crdt.tables.mirror_database import Failure, Snapshot
 from gossamer.crdt.tables.rows import Rows
 from gossamer.crdt.tables.sql_results import SqlResult
 from gossamer.crdt.tables.sql_tables import TableModel
-from gossamer.crdt.tables.statement import Checked, Fields, check, run, view
+from gossamer.crdt.tables.statement import Checked, check
+from gossamer.crdt.tables.statement_run import Result, SqlTable, run, snapshot_of
 from gossamer.mesh.base.state_config import StateConfig
 from gossamer.mesh.core.stopped_node import StoredSpace
 from gossamer.mesh.state.disk.index_files import IndexFiles
@@ -37,39 +38,34 @@ def read_models(directory: Path, stored: StoredSpace) -> dict[str, TableModel]:
 
 def run_statement(doc: Document, statement: str, models: Mapping[str, TableModel]) -> SqlResult:
     """Run a statement without parameters. Raises ``InvalidValue`` and ``StorageFault``."""
-    fields = fields_of(models)
-    checked = check(statement, 0, fields)
+    checked = check(statement, 0, fields_of(models))
     indexes = [Rows(doc, key, models[key].model, models[key].index).index() for key in checked.tables]
     with ExitStack() as cleanup:
         try:
-            snapshot, views = _snapshot(doc, indexes, fields, cleanup)
+            if indexes:
+                _use_temporary_file(indexes[0].mirror, cleanup)
+            snapshot, views, unfit = snapshot_of(doc, indexes, models, checked.fields_read, {})
         except (Failure, OSError) as failed:
             remedy = "check the free space for temporary files (TMPDIR)"
             raise StorageFault(f"cannot copy the tables for SQL ({failed}); {remedy}") from None
         cleanup.callback(snapshot.connection.close)
         columns, rows = _run(snapshot, views, checked)
-        return SqlResult(columns, rows, {index.key: index.count_invalid(doc) for index in indexes}, checked.fields_read)
+        return SqlResult(columns, rows, unfit, checked.fields_read)
 
 
-def _snapshot(
-    doc: Document, indexes: list[Index], fields: Fields, cleanup: ExitStack
-) -> tuple[Snapshot, dict[str, str]]:
-    """Copy the tables to a temporary mirror, since opening that of the node would change its files."""
-    if not indexes:
-        return Snapshot(Connection(), None), {}
+def _use_temporary_file(mirror: Mirror[Index], cleanup: ExitStack) -> None:
+    """Opening the node's own mirror would change its files."""
+
+    def fail(failure: Exception) -> None:
+        raise failure
+
     scratch = cleanup.enter_context(TemporaryDirectory(prefix="gossamer-"))
     files = IndexFiles(Path(scratch), "")
-    mirror = indexes[0].mirror
     cleanup.callback(mirror.close)
-    mirror.move_to(files.connect(CACHE_BYTES), files.connect_again, lambda failure: None)
-    views = {}
-    for index in indexes:
-        index.require_all_columns()
-        views[index.key] = view(index.key, fields[index.key], index.complete(doc).select_all())
-    return mirror.snapshot(doc), views
+    mirror.move_to(files.connect(CACHE_BYTES), files.connect_again, fail)
 
 
-def _run(snapshot: Snapshot, views: dict[str, str], checked: Checked) -> tuple[tuple[str, ...], list[tuple[Cell, ...]]]:
+def _run(snapshot: Snapshot, views: Mapping[str, SqlTable], checked: Checked) -> Result:
     """Run the statement on a thread, since SQLite would swallow a Ctrl-C in its callback."""
     deadline = time.monotonic() + TIMEOUT_S
     is_ended = False

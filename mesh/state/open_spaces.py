@@ -126,6 +126,18 @@ class OpenSpaces:
                     BEHIND[id(space._doc)] = space
         return space
 
+    def in_use(self, name: str) -> Space | None:
+        """Return a space that is open. Any thread may ask."""
+        return self._spaces.get(name)
+
+    def stays(self, space: Space) -> bool:
+        """Whether this node keeps its copy of ``space`` although no request uses it."""
+        replica = space._replica
+        if replica.name not in self._audience.partial or self._audience.fixed(replica.name) is not None:
+            return True
+        holding = self._holders.limit(replica, 1)
+        return holding.is_open or self._services.identity.id in holding.keepers
+
     def is_behind(self, name: str) -> bool:
         """Whether a blocking call to this space would first catch up. Any thread may ask."""
         space = self._spaces.get(name)

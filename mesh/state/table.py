@@ -8,9 +8,9 @@ from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from datetime import datetime
-from functools import partial
+from functools import cached_property, partial
 from itertools import chain, count
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 import gossamer.crdt as crdt
 from gossamer.crdt import Event
@@ -18,15 +18,22 @@ from gossamer.crdt.core.paged import differing_keys
 from gossamer.crdt.tables.change import PlainChange, Record, watched_change
 from gossamer.crdt.tables.change import RecordChange as RecordChange
 from gossamer.crdt.tables.flat import plain_record
-from gossamer.crdt.tables.index import index_of
+from gossamer.crdt.tables.index import Index, index_of
+from gossamer.crdt.tables.item_marks import watch_defaults
 from gossamer.crdt.tables.model import Model
 from gossamer.crdt.tables.reading import ABSENT, ids_in, maps_of
+from gossamer.crdt.tables.searches import NotCurrent, Steps, run_steps
 from gossamer.crdt.tables.trash import check_time
 from gossamer.mesh.base.callbacks import log as logger
 from gossamer.mesh.base.errors import AccessDenied
+from gossamer.mesh.base.first_use import is_behind
 from gossamer.mesh.base.reader import Reader, Readers
 from gossamer.mesh.state.replica.replica import Replica
 from gossamer.transport.identity import Origin
+
+if TYPE_CHECKING:
+    from gossamer.crdt.tables.lookup import Lookup
+    from gossamer.crdt.tables.mirror_database import Connection
 
 T = TypeVar("T")
 
@@ -37,6 +44,11 @@ _WITHOUT_REFERENCES = 2  # the version of `marshal` in which equal values have e
 
 class Table(crdt.Table[Record], Generic[Record]):
     """A shared mapping of ids to typed records: a ``gossamer.crdt.Table`` in a space, which can also be watched."""
+
+    _reads_at_once = (
+        *("__getitem__", "__contains__", "__len__"),
+        *("get", "where", "select", "count", "sum", "values", "items"),
+    )
 
     def __init__(
         self,
@@ -82,6 +94,54 @@ class Table(crdt.Table[Record], Generic[Record]):
 
     def _member(self, actor: str) -> str:
         return self._name_of(actor)
+
+    @cached_property
+    def _at_once(self) -> _TableAtOnce[Record]:
+        return _TableAtOnce(self)
+
+    def _prepare_reads(self) -> None:
+        self._rows.index().refresh(self._doc)
+
+
+class _TableAtOnce(crdt.Table[Record]):
+    """The reads of a table for any thread. They use only the mirror, and raise ``NotCurrent`` unless that is."""
+
+    def __init__(self, table: Table[Record]) -> None:
+        self._doc = table._doc
+        self._key = table._key
+        self._model = table._model
+        self._reader = table._reader
+        self._outlined = table._reader.described.outlined
+
+    def get(self, id: str, /, default: Any = None) -> Any:
+        packed = self._packed(id)
+        return default if packed is None else self._reader.unpacked(id, packed)
+
+    def __contains__(self, id: object) -> bool:
+        return self._packed(id) is not None
+
+    def __len__(self) -> int:
+        return self._index().current_answers(self._outlined).count()
+
+    def _packed(self, id: object) -> bytes | None:
+        if type(id) is not str:
+            raise NotCurrent
+        return self._index().current_answers(self._outlined).call(_get, id)
+
+    def _read(self, steps: Callable[..., Steps[T]], *arguments: Any) -> T:
+        index = self._index()
+        return run_steps(steps(index.audit(self._model), *arguments), index.current_answers(self._outlined).answer)
+
+    def _index(self) -> Index:
+        doc = self._doc
+        index: Any = doc.stale.indexes.get(self._key)
+        if index is None or doc._transaction is not None or is_behind(doc):
+            raise NotCurrent
+        return index  # type: ignore[no-any-return]
+
+
+def _get(lookup: Lookup, connection: Connection, id: str) -> bytes | None:
+    return lookup.get(connection, id)
 
 
 @contextmanager
@@ -298,7 +358,8 @@ class TableWatch(PlainWatch[RecordChange[Record]], Generic[Record]):
     coalesced: int
 
     def __init__(self, replica: Replica, key: str, model: Model, strict: bool = False) -> None:
-        unfit = None if strict else index_of(replica.doc, key, model).unfit
+        watch_defaults(replica.doc, key, model.shape.item_defaults)
+        unfit = None if strict else index_of(replica.doc, key).unfit
         super().__init__(replica, key, partial(watched_change, model, unfit))
 
     async def __anext__(self) -> RecordChange[Record]:

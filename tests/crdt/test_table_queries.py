@@ -17,7 +17,6 @@ from tests.crdt.queries import VALUES, Query, Sale, some_fields
 from tests.crdt.test_table_merges import some
 
 
-@pytest.mark.usefixtures("scanned_fields")
 @some
 @given(st.randoms(use_true_random=True))
 def test_queries_follow_writes_merges_and_rollbacks(rng):

@@ -91,7 +91,6 @@ def sale_with_a_computed_default():
     return MigratedSale
 
 
-@pytest.mark.usefixtures("scanned_fields")
 @pytest.mark.parametrize("seed", [*SEEDS, 204])
 def test_queries_equal_those_in_plain_python_also_beside_records_that_do_not_fit(seed):
     rng = Random(seed)

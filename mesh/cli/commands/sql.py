@@ -44,8 +44,8 @@ def sql(
     """Run a SELECT over the tables of a space, in the dialect of SQLite.
 
     A table has a column for each field of its model, and the column _id. Without --model, that is the model that the
-    node was last given: by its own program, by a client, or by this command. Records that do not fit it are left out,
-    with a warning.
+    node was last given: by its own program, by a client, or by this command. A statement fails if it reads a column
+    in which a record has a missing or invalid value.
 
     With --data it also reads the directory of a stopped node, and changes no file there. --watch needs a running node.
 

@@ -65,9 +65,9 @@ def answer_sql(directory: Path, stored: StoredSpace, statement: str, outlines: M
         remedy = f"for the tables whose model this node lacks, give {' '.join(options[:TABLES_SHOWN])}"
         raise ControlError(str(wrong), remedy) from None
     answer = SqlAnswer(list(result.columns), result.rows)
-    for key, count in result.left_out.items():
+    for key, count in result.unfit.items():
         if count:
-            answer.left_out[key] = count
+            answer.unfit[key] = count
         model = models[key].model
         if isinstance(model, OutlinedModel) and not model.outline.is_complete:
             answer.unchecked.append(key)

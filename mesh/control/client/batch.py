@@ -14,7 +14,8 @@ from gossamer.crdt.tables.change import Record
 from gossamer.crdt.tables.rows import Rows
 from gossamer.crdt.tables.versions import saved_versions
 from gossamer.mesh.control import table_requests as requests
-from gossamer.mesh.control.client.table import ClientTable, TableMemory
+from gossamer.mesh.control.client.table import ClientTable
+from gossamer.mesh.control.client.table_memory import TableMemory
 from gossamer.mesh.core.blocking import live_object
 from gossamer.transport.errors import Misuse
 

@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from math import inf
+from pathlib import Path
 from typing import Protocol
 
 import msgspec
@@ -42,6 +43,9 @@ class Folder(Protocol):
     async def start(self, *, is_takeover: bool) -> bool:
         """Start the node in this process, and return True. Return False if another process has the directory."""
 
+    def real_directory(self) -> Path | None:
+        """Return its path, or None in the simulator."""
+
     def is_starting(self) -> bool:
         """Whether some process has the directory, and is starting its node."""
 
@@ -66,6 +70,9 @@ class FolderConnection(Connection):
         super().__init__(None, lambda: (self._admission.mesh, self._admission.addresses), timeout_s, memory)
 
     # -- requests ----------------------------------------------------------------------------------------------------
+
+    def directory_of(self, session: LinkSession) -> Path | None:
+        return self._folder.real_directory()
 
     def attempt(self) -> Attempt:
         return Attempt(RETRIES_S)

@@ -1,6 +1,7 @@
 """The index files of a space's tables. They are derived data, and can be deleted while the node is stopped.
 
-indexes/SPACE/mirror.db an SQLite copy, once a table is large. SPACE is a hash, since names are user input
+indexes/SPACE/mirror.db an SQLite copy, once a table is large or shared. SPACE is a hash, since names are user input
+indexes/SPACE/token tells other processes whether that is current
 indexes/SPACE/models the schema of the model that the node was last given for each table
 """
 
@@ -8,12 +9,16 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import os
 import shutil
 import zlib
 from pathlib import Path
 from typing import TYPE_CHECKING
+from weakref import WeakKeyDictionary
 
+from gossamer.mesh.base.pinned_path import file_identity
 from gossamer.transport.runtime.process_forks import keep
+from gossamer.transport.system import at_fork
 from gossamer.transport.system.private_files import create_private, make_private_folder
 
 if TYPE_CHECKING:
@@ -25,6 +30,16 @@ LOG_PAGES_MAX = 65_536  # 256 MiB; high, since SQLite would checkpoint on the ev
 _SUFFIXES = ("", "-wal", "-shm")
 _MIRROR_FILES = "*/*.db*"
 
+_CONNECTED: WeakKeyDictionary[Connection, object] = WeakKeyDictionary()  # each with the ``file_identity`` of its mirror
+_INHERITED: set[object] = set()  # the mirrors that a parent of this process had open at the fork
+
+
+def _in_child() -> None:
+    _INHERITED.update(identity for connection, identity in _CONNECTED.items() if connection.is_open)
+
+
+at_fork(_in_child)
+
 
 class IndexFiles:
     """The files of one space. The methods that connect raise ``OSError`` and SQLite's errors."""
@@ -33,6 +48,7 @@ class IndexFiles:
         self._folder = directory / FOLDER / hashlib.sha256(stream.encode()).hexdigest()[:16]
         self._models = self._folder / MODELS
         self.mirror = self._folder / "mirror.db"
+        self.token = self._folder / "token"
 
     def connect(self, cache_bytes: int) -> Connection:
         """Open or create the mirror."""
@@ -43,7 +59,7 @@ class IndexFiles:
             self.remove_mirror()  # the log of a deleted file would be applied to the new one
             create_private(self.mirror).close()
         connection = Connection(str(self.mirror), timeout=0)  # a checkpoint must not wait for a statement
-        keep(connection)
+        self._register(connection)
         connection.execute(SHRINKING)
         connection.execute("PRAGMA journal_mode = WAL")
         connection.execute("PRAGMA synchronous = NORMAL")  # a power cut may lose the last commits, but breaks nothing
@@ -54,11 +70,27 @@ class IndexFiles:
 
     def connect_again(self, mode: str) -> Connection:
         """Open the mirror for a statement with the ``mode`` "ro", or for a checkpoint with "rw"."""
+        return self._connect_existing(mode, cached_statements=0)
+
+    def connect_reader(self) -> Connection:
+        """Open the mirror beside its node. It never waits for a lock, since the node can answer in its place."""
+        return self._connect_existing("ro", timeout=0)
+
+    def _connect_existing(self, mode: str, **options: int) -> Connection:
         from gossamer.crdt.tables.mirror_database import Connection
 
-        connection = Connection(f"{self.mirror.absolute().as_uri()}?mode={mode}", uri=True, cached_statements=0)
-        keep(connection)
+        connection = Connection(f"{self.mirror.absolute().as_uri()}?mode={mode}", uri=True, **options)
+        self._register(connection)
         return connection
+
+    def _register(self, connection: Connection) -> None:
+        keep(connection)
+        _CONNECTED[connection] = file_identity(self.mirror)
+
+    def inherited_identity(self) -> tuple[int, int] | None:
+        """The ``file_identity`` of the mirror, if this process cannot read that file (see ``inherited``)."""
+        identity = file_identity(self.mirror) if _INHERITED else None
+        return identity if identity in _INHERITED else None
 
     def read_models(self) -> bytes:
         """Return what ``write_models`` has stored, or nothing if that is missing or damaged."""
@@ -84,7 +116,15 @@ class IndexFiles:
             with contextlib.suppress(OSError):
                 self.mirror.with_name(self.mirror.name + suffix).unlink()
 
+    def wipe_mirror(self) -> None:
+        """Like ``remove_mirror``, after the node has closed it. A reader that has it open then keeps no content."""
+        for path in (self.mirror, self.mirror.with_name(self.mirror.name + "-wal")):  # "-shm" is mapped, and has none
+            with contextlib.suppress(OSError):
+                os.truncate(path, 0)
+        self.remove_mirror()
+
     def remove_all(self) -> None:
+        self.wipe_mirror()
         shutil.rmtree(self._folder, ignore_errors=True)
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from gossamer.crdt.tables.mirror_database import Snapshot, quoted
 from gossamer.crdt.tables.sql_tables import ID_COLUMN, TableModel, columns_of
-from gossamer.crdt.tables.statement import read_table
+from gossamer.crdt.tables.statement_run import SqlTable, read_table
 from gossamer.mesh.state.disk.fork_gate import GATE
 from gossamer.transport.runtime.process_forks import keep
 from gossamer.transport.system.files import remove, rename_new, sync_folder
@@ -33,7 +33,7 @@ def write_copy(
     path: Path,
     draft: Path,
     snapshot: Snapshot,
-    views: dict[str, str],
+    views: Mapping[str, SqlTable],
     tables: Mapping[str, TableModel],
     must_end: Callable[[], bool],
 ) -> None:
@@ -50,7 +50,7 @@ def write_copy(
             target.execute("PRAGMA user_version = 0")  # writes SQLite's header, also if there is no table
             for key, given in tables.items():
                 insert = _create_table(target, key, given)
-                for rows in read_table(snapshot, views, key):
+                for rows in read_table(snapshot, key, views[key]):
                     GATE.let_fork()
                     if must_end():
                         return

@@ -1,6 +1,7 @@
 """Updates the query indexes of a space's large tables in the background, and saves them in an SQLite file (mirror).
 
-A small table needs neither: a query brings its index up to date in a few milliseconds.
+A small table needs neither, since a query brings its index up to date in a few milliseconds. It is in the file only for
+the other processes of the directory (``sharing``).
 """
 
 from __future__ import annotations
@@ -11,11 +12,13 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import chain
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from gossamer.crdt.tables.searches import NotCurrent
 from gossamer.mesh.base.callbacks import log
+from gossamer.mesh.base.pinned_path import file_identity
 from gossamer.mesh.base.state_config import TURN_NS_MAX
 from gossamer.mesh.base.waits import wait_until
 from gossamer.mesh.state.base.services import Services
@@ -23,6 +26,7 @@ from gossamer.mesh.state.disk.fork_gate import GATE
 from gossamer.mesh.state.disk.index_files import IndexFiles
 from gossamer.mesh.state.disk.volume import VolumeFull, directory_of, disk_space
 from gossamer.mesh.state.replica.model.state import SpaceState
+from gossamer.mesh.state.replica.sharing import Sharing
 from gossamer.mesh.state.replica.writing.writer import LogWriter
 from gossamer.transport.base import MILLISECOND, StorageFault, Thread, Timer
 from gossamer.transport.system import at_fork
@@ -34,6 +38,7 @@ if TYPE_CHECKING:
 
 STEPS_MAX = 16  # in one turn; the limit on time does not work in the simulator, whose clock stands still
 CHECK_PAUSE_NS = 2 * MILLISECOND  # the shortest pause between two steps of a check
+OFFLOADED_ROWS_MIN = 20_000  # SQLite indexes fewer rows in about the time of a turn
 CACHE_SHARE = 4  # SQLite's cache for the mirror of one space is `cache_bytes_max` divided by this
 
 
@@ -54,6 +59,7 @@ class Indexes:
         self._writer = writer
         directory = directory_of(services.storage)
         self._files = None if directory is None else IndexFiles(directory, state.name)
+        self.sharing = Sharing(services.env, self._files)
         self._mirror: Mirror[Index] | None = None  # the document's mirror, once a table is open
         self._may_use_file = self._files is not None  # until the file fails
         self._statements: Statements | None = None
@@ -75,6 +81,12 @@ class Indexes:
             self._statements = Statements(self._services, self._state, self._writer, self, files)
         return self._statements
 
+    def run_at_once(self, text: str, parameters: Sequence[Any], returns: Any) -> list[Any]:
+        """See ``Statements.run_at_once``."""
+        if self._statements is None:
+            raise NotCurrent
+        return self._statements.run_at_once(text, parameters, returns)
+
     @property
     def _is_syncing(self) -> bool:
         return self._mirror is not None and self._mirror.is_syncing
@@ -84,6 +96,9 @@ class Indexes:
         return self._statements is not None and bool(self._statements.live)
 
     def end_live_queries(self, error: Exception | None = None) -> None:
+        """With an ``error``, this node may no longer read the space, and so other processes may not either."""
+        if error is not None:
+            self.sharing.end()
         if self._statements is not None:
             self._statements.end_live(error)
 
@@ -98,7 +113,7 @@ class Indexes:
             self._mirror = index.mirror
             if self._files is not None and self._files.mirror.exists():
                 self._open_file(index.mirror)
-        if (is_new or index.is_behind) and index.is_large(self._state.doc):
+        if (is_new or index.is_behind or index.has_unaudited) and index.is_large(self._state.doc):
             self._adopt(index)
             self.wake()
 
@@ -112,7 +127,7 @@ class Indexes:
         """Wait until no index is behind, or for ``timeout_s``: a query then does the rest."""
 
         def is_behind() -> bool:
-            return any(index.is_behind for index in self._maintained())
+            return any(index.is_behind or index.has_unaudited for index in self._maintained())
 
         if is_behind():
             with suppress(TimeoutError):
@@ -123,7 +138,7 @@ class Indexes:
         """Wait until a statement can complete ``indexes`` without holding the loop. Raises ``StorageFault``."""
         self._wanted.append(indexes)
         try:
-            await self._work_while(lambda: self._is_syncing or any(index.is_far_behind for index in indexes))
+            await self._work_while(lambda: self._is_syncing or any(map(_holds_up_statements, indexes)))
         finally:
             self._wanted.remove(indexes)
 
@@ -164,22 +179,29 @@ class Indexes:
                 self._on_failure(VolumeFull("the disk is almost full"))
             elif has_unsaved:
                 mirror.save(doc)
-                mirror.is_syncing = True
-                env.offload(partial(_sync, mirror), partial(self._on_synced, mirror), Thread.DISK)
+                self._offload(mirror, mirror.sync, Thread.DISK)
                 return
         for _ in range(STEPS_MAX):
             # Statements and other queries take turns, or a `select` would have to do what a statement has put off.
             self._is_turn_of_statements = not self._is_turn_of_statements
-            for_statements = (index.fill_step for index in wanted if index.is_far_behind)
-            for_others = (index.step for index in maintained if index.is_behind)
-            steps = (for_statements, for_others) if self._is_turn_of_statements else (for_others, for_statements)
-            step = next(chain(*steps), None)
-            if step is None:
+            for_statements = filter(_holds_up_statements, wanted)
+            for_others = (index for index in maintained if index.is_behind or index.has_unaudited)
+            queues = (for_statements, for_others) if self._is_turn_of_statements else (for_others, for_statements)
+            due = next(chain(*queues), None)
+            if due is None:
                 return
-            step(doc)
+            if due.table is not None and due.awaits_sqlite_index and due.table.counts.rows >= OFFLOADED_ROWS_MIN:
+                self._offload(due.mirror, partial(_create_index, due), Thread.SPARE)
+                return
+            due.step(doc) if due.is_behind else due.audit_step(doc)
             if env.mono() - began >= TURN_NS_MAX:
                 break
         self.wake(self._services.journal.give_way_ns(began))
+
+    def _offload(self, mirror: Mirror[Index], work: Callable[[], None], thread: Thread) -> None:
+        """Let a thread work on the mirror. The updates pause meanwhile."""
+        mirror.is_syncing = True
+        self._services.env.offload(partial(_gated, work), partial(self._on_synced, mirror), thread)
 
     def _on_synced(self, mirror: Mirror[Index], outcome: object) -> None:
         mirror.is_syncing = False
@@ -187,6 +209,40 @@ class Indexes:
         self.wake()
         if isinstance(outcome, BaseException):
             raise outcome
+
+    # -- other processes -----------------------------------------------------------------------------------------------
+
+    def share(self, index: Index, unusable: tuple[int, int] | None) -> bytes | None:
+        """Publish ``index`` for readers of the file. Returns its epoch, or None if there can be no file.
+
+        ``unusable`` identifies a file that the reader has inherited through a fork. The mirror then moves to a copy.
+        """
+        mirror = index.mirror
+        files = self._files
+        if files is None or not self._may_use_file or self._is_closed or self._lacks_space():
+            return None
+        if mirror.is_in_file and unusable is not None and unusable == file_identity(files.mirror):
+            mirror.save(self._state.doc)
+            files.remove_mirror()  # the open connection keeps the rows until they are copied
+            self._open_file(mirror)
+        elif not mirror.is_in_file and self._may_use_file:
+            self._open_file(mirror)
+        if not mirror.is_in_file:
+            return None
+        try:
+            epoch = self.sharing.share(index)
+        except OSError:
+            return None
+        self.publish()
+        return epoch
+
+    def publish(self) -> None:
+        """Let other processes read the latest writes, if any has asked for that before."""
+        mirror = self._mirror
+        if mirror is not None and mirror.is_in_file:
+            self.sharing.publish(self._state.doc)
+            if mirror.has_long_log or any(index.is_behind for index in self._maintained()):
+                self.wake()
 
     # -- the file ------------------------------------------------------------------------------------------------------
 
@@ -196,6 +252,7 @@ class Indexes:
 
         files = self._files
         assert files is not None
+        self.sharing.end()
         cache_bytes = self._services.config.cache_bytes_max // CACHE_SHARE
         for is_last in (False, True):
             try:
@@ -211,18 +268,15 @@ class Indexes:
         if index.is_saved or not self._may_use_file:
             return
         from gossamer.crdt.tables.mirror_database import Failure
-        from gossamer.crdt.tables.signature import signature_of
-        from gossamer.mesh.state.disk.index_definition import VERSION, definition_of, has_own_code
 
         self._mirror = index.mirror
         if not index.mirror.is_in_file:
             self._open_file(index.mirror)
         if not self._may_use_file:
             return
-        signature = None if has_own_code(index.model) else signature_of(index.model, VERSION)
         try:
-            index.resume(self._state.doc, definition_of(index.model), signature)
-        except (Failure, UnicodeDecodeError, KeyError, msgspec.DecodeError):
+            index.resume(self._state.doc)
+        except (Failure, ValueError, KeyError, msgspec.DecodeError):
             self.discard()
 
     def _lacks_space(self) -> bool:
@@ -237,15 +291,17 @@ class Indexes:
 
     def rebuild(self) -> None:
         """Delete the mirror. The next turns build a new one, for the tables that are open."""
+        self.sharing.end()
         if self._mirror is not None:
             self._mirror.close()
         if self._files is not None:
-            self._files.remove_mirror()
+            self._files.wipe_mirror()
         self.wake()
 
     def _on_failure(self, failure: Exception) -> None:
         assert self._files is not None
         self._may_use_file = False
+        self.sharing.end()
         self._files.remove_mirror()
         self.wake()
         log.warning(
@@ -327,6 +383,7 @@ class Indexes:
 
     def _stop(self) -> None:
         self._is_closed = True
+        self.sharing.end()
         for timer in (self._timer, self._checking):
             if timer is not None:
                 timer.cancel()
@@ -337,6 +394,17 @@ class Indexes:
             self._statements.close()
 
 
-def _sync(mirror: Mirror[Index]) -> None:
+def _holds_up_statements(index: Index) -> bool:
+    return index.is_far_behind or index.has_unaudited
+
+
+def _create_index(index: Index) -> None:
+    from gossamer.crdt.tables.mirror_database import Failure
+
+    with suppress(Failure):  # the mirror is closed then, and the next turns build it again
+        index.create_index()
+
+
+def _gated(work: Callable[[], None]) -> None:
     with GATE:
-        mirror.sync()
+        work()

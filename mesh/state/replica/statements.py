@@ -9,8 +9,9 @@ from __future__ import annotations
 import asyncio
 import hashlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
-from functools import partial
+from dataclasses import dataclass, field
+from functools import cache, partial
+from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
@@ -19,6 +20,7 @@ from gossamer.crdt.core.marks import TABLE_MARKS
 from gossamer.crdt.tables.cells import Cell
 from gossamer.crdt.tables.index import Index
 from gossamer.crdt.tables.rows import Rows
+from gossamer.crdt.tables.searches import NotCurrent
 from gossamer.crdt.tables.sql_tables import TableModel, columns_of, parameter_cells
 from gossamer.crdt.types.map import MapStore
 from gossamer.mesh.base.callbacks import log
@@ -40,6 +42,8 @@ if TYPE_CHECKING:
     from gossamer.crdt.tables.mirror_database import Snapshot
     from gossamer.crdt.tables.sql_results import SqlResult
     from gossamer.crdt.tables.statement import Checked
+    from gossamer.crdt.tables.statement_run import SqlTable
+    from gossamer.crdt.tables.table_reader import Overlay
 
 T = TypeVar("T")
 
@@ -61,11 +65,12 @@ class Maintenance(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A statement. ``models`` returns the tables that it may read, by key."""
+    """A statement. ``models`` returns the tables that it may read, by key. ``overlays`` are those of a client."""
 
     text: str
     parameters: tuple[Cell, ...]
     models: Callable[[], Mapping[str, TableModel]]
+    overlays: Mapping[str, Overlay] = field(default_factory=dict)
 
     @classmethod
     def of(cls, text: str, parameters: Sequence[Any], models: Callable[[], Mapping[str, TableModel]]) -> Request:
@@ -141,6 +146,7 @@ class Statements:
             self.live.end()
         else:
             self.live.fail(error)
+            self._checked.clear()  # ``run_at_once`` checks no rights
 
     def close(self) -> None:
         """End the live queries, and interrupt the statements."""
@@ -153,7 +159,16 @@ class Statements:
 
     async def run(self, request: Request) -> SqlResult:
         checked, tables = await self._check(request)
-        return await self._select(checked, tables, request.parameters)
+        return await self._select(checked, tables, request)
+
+    def run_at_once(self, text: str, parameters: Sequence[Any], returns: Any) -> list[Any]:
+        """In any thread: run a short statement of the program that has run before. Raises ``NotCurrent``."""
+        models = self.models.own.copy()
+        checked = self._checked.get(_identity(text, len(parameters), models)) if type(text) is str else None
+        if checked is None or not checked.tables:
+            raise NotCurrent
+        rows: list[Any] = _short_statements().run_on_node(self._state.doc, checked, models, parameters, returns)
+        return rows
 
     async def run_live(self, request: Request, on_snapshot: OnSnapshot, *, is_repeat: bool) -> LiveResult:
         """Run a live query. ``on_snapshot`` gets the keys of its tables, at a moment that the result shows.
@@ -165,7 +180,7 @@ class Statements:
         digest = hashlib.sha256(repr((request.text, request.parameters)).encode()).digest()
         # A run from before an undo may show a client's write that has failed.
         identity = (digest, frozenset(tables.items()), self._writer.gate.undo_count)
-        run = partial(self._select, checked, tables, request.parameters, is_repeat=is_repeat)
+        run = partial(self._select, checked, tables, request, is_repeat=is_repeat)
         if is_repeat:
             return await self._live_runs.run_shared(identity, run, on_snapshot)
         return await self._live_runs.run_now(identity, run, on_snapshot)
@@ -174,7 +189,7 @@ class Statements:
         self,
         checked: Checked,
         tables: Mapping[str, TableModel],
-        parameters: Sequence[Cell],
+        request: Request,
         on_snapshot: OnSnapshot | None = None,
         *,
         is_repeat: bool = False,
@@ -183,14 +198,14 @@ class Statements:
 
         async def attempt() -> SqlResult:
             job = _Job(is_repeat=is_repeat)
-            indexes, views, left_out = await self._begin(job, tables)
+            indexes, views, unfit = await self._begin(job, tables, checked.fields_read, request.overlays)
             if on_snapshot is not None:
                 for index in indexes:
                     index.on_change = partial(self._on_change, index.key)
                 on_snapshot(checked.tables)
-            work = partial(self._execute, job, views, checked, parameters)
+            work = partial(self._execute, job, views, checked, request.parameters)
             columns, rows = await self._in_thread(job, work, indexes[0].mirror.give_back if indexes else None)
-            return SqlResult(columns, rows, left_out, checked.fields_read)
+            return SqlResult(columns, rows, unfit, checked.fields_read)
 
         return await self._retry_after_damage(attempt)
 
@@ -203,14 +218,14 @@ class Statements:
         require_absent(path)
         draft = path.with_name(f".{path.name:.40}.{self._env.entropy(8).hex()}")
         self._warn_of_unopened(path)
-        tables = dict(self.models.own)
+        tables = {key: given._replace(is_strict=False) for key, given in self.models.own.items()}
         for key, reason in unreadable_tables(fields_of(tables)).items():
             log.warning("the copy %s leaves out the table %r, since %s", path, key, reason)
             del tables[key]
 
         async def attempt() -> None:
             job = _Job(has_limits=False)
-            indexes, views, _ = await self._begin(job, tables)
+            indexes, views, _ = await self._begin(job, tables, fields_of(tables), {})
             assert job.snapshot is not None
             work = partial(write_copy, path, draft, job.snapshot, views, tables, lambda: job.is_interrupted)
             await self._in_thread(job, work, indexes[0].mirror.give_back if indexes else None)
@@ -232,7 +247,7 @@ class Statements:
             log.warning("the copy %s is empty, since this program has opened no table: %s", path, remedy)
 
     async def _retry_after_damage(self, attempt: Callable[[], Awaitable[T]]) -> T:
-        from gossamer.crdt.tables.statement import MirrorDamaged
+        from gossamer.crdt.tables.statement_run import MirrorDamaged
 
         try:
             return await attempt()
@@ -245,18 +260,24 @@ class Statements:
             raise StorageFault(f"new indexes of space {self._state.title!r} are damaged too: {damage}") from None
 
     async def _begin(
-        self, job: _Job, tables: Mapping[str, TableModel]
-    ) -> tuple[list[Index], dict[str, str], dict[str, int]]:
-        """Give ``job`` a slot and a snapshot. Returns the tables' indexes, views and numbers of unfit records."""
+        self,
+        job: _Job,
+        tables: Mapping[str, TableModel],
+        fields: Mapping[str, Sequence[str]],
+        overlays: Mapping[str, Overlay],
+    ) -> tuple[list[Index], dict[str, SqlTable], dict[str, int]]:
+        """Give ``job`` a slot and a snapshot. Returns the tables' indexes, views and numbers of unfit rows."""
+        from gossamer.crdt.tables.statement_run import snapshot_of
+
         indexes = await self._take_slot_when_ready(job, tables)
         try:
-            doc = self._state.doc
-            left_out = {index.key: index.count_left_out(doc, tables[index.key].strict) for index in indexes}
-            job.snapshot, views = self._snapshot(indexes)
+            job.snapshot, views, unfit = snapshot_of(self._state.doc, indexes, tables, fields, overlays)
         except BaseException:
             job.release_slot()
             raise
-        return indexes, views, left_out
+        if indexes and indexes[0].mirror.has_long_log:
+            self._indexes.wake()
+        return indexes, views, unfit
 
     def _require_committed(self) -> None:
         """Raise unless the space is open, and all its writes are committed."""
@@ -273,7 +294,7 @@ class Statements:
 
         self._require_committed()
         models = dict(request.models())
-        identity = (request.text, len(request.parameters), *((key, given.model) for key, given in models.items()))
+        identity = _identity(request.text, len(request.parameters), models)
         checked = self._checked.pop(identity, None)
         if checked is None:
             fields = fields_of(models)
@@ -310,7 +331,7 @@ class Statements:
                 behind = [index for index in indexes if index.is_far_behind]
                 if not behind:
                     return indexes
-                behind[0].fill_step(self._state.doc)  # raises the fault that has stopped the background work, if any
+                behind[0].step(self._state.doc)  # raises the fault that has stopped the background work, if any
             except BaseException:
                 job.release_slot()
                 raise
@@ -320,31 +341,8 @@ class Statements:
         self._require_committed()
         indexes = [Rows(self._state.doc, key, given.model, given.index).index() for key, given in tables.items()]
         for index in indexes:
-            index.require_all_columns()
             self._indexes.open(index)
         return indexes
-
-    def _snapshot(self, indexes: list[Index]) -> tuple[Snapshot, dict[str, str]]:
-        """Return the present state of ``indexes``, and a view for each."""
-        from gossamer.crdt.tables.mirror_database import Connection, Snapshot
-        from gossamer.crdt.tables.statement import view
-
-        if not indexes:
-            return Snapshot(Connection(), None), {}
-        doc = self._state.doc
-        mirror = indexes[0].mirror
-
-        def take() -> tuple[Snapshot, dict[str, str]]:
-            views = {}
-            for index in indexes:
-                fields = [column.name for column in columns_of(index.model)]
-                views[index.key] = view(index.key, fields, index.complete(doc).select_all())
-            return mirror.snapshot(doc), views
-
-        taken = mirror.guarded(take)
-        if mirror.has_long_log:
-            self._indexes.wake()
-        return taken
 
     # -- its thread ----------------------------------------------------------------------------------------------------
 
@@ -404,8 +402,8 @@ class Statements:
         due_ns = now_ns + CHECK_NS_MIN if temporary is None else temporary.due_ns
         job.timer = self._env.call_at(min(due_ns, deadline_ns), partial(self._enforce_limits, job, deadline_ns))
 
-    def _execute(self, job: _Job, views: dict[str, str], checked: Checked, parameters: Sequence[Cell]) -> Any:
-        from gossamer.crdt.tables.statement import PROGRESS_STEPS, run
+    def _execute(self, job: _Job, views: dict[str, SqlTable], checked: Checked, parameters: Sequence[Cell]) -> Any:
+        from gossamer.crdt.tables.statement_run import PROGRESS_STEPS, run
 
         began_ns = self._env.mono()
         steps = 0
@@ -433,6 +431,17 @@ class Statements:
             "by, or raise `sql_timeout_s`. To join an id with a number, write `_id = CAST(number AS TEXT)`, if the "
             "ids have no leading zeros"
         )
+
+
+def _identity(text: str, parameters: int, models: Mapping[str, TableModel]) -> object:
+    """What the check of a statement depends on."""
+    return text, parameters, *models, *[given.model for given in models.values()]
+
+
+@cache
+def _short_statements() -> Any:
+    """An import statement would take a tenth of the time of a short statement."""
+    return import_module("gossamer.crdt.tables.short_statements")
 
 
 def fields_of(models: Mapping[str, TableModel]) -> dict[str, tuple[str, ...]]:

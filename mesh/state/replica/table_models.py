@@ -7,8 +7,7 @@ from contextlib import suppress
 import msgspec
 
 from gossamer.crdt.core.errors import InvalidValue
-from gossamer.crdt.tables.model import Model
-from gossamer.crdt.tables.outline import outline_of
+from gossamer.crdt.tables.described_model import outlined
 from gossamer.crdt.tables.outlined_model import outlined_model
 from gossamer.crdt.tables.sql_tables import TableModel
 from gossamer.mesh.base.callbacks import log
@@ -65,10 +64,7 @@ class TableModels:
             return
         stored = dict(self._read())
         for key, given in self._given.items():
-            try:
-                stored[key] = (_outline(given), given.index)
-            except (ValueError, OverflowError, TypeError):  # a default, a limit or an enum cannot be stored
-                stored.pop(key, None)
+            stored[key] = (outlined(given.model).outline.encode(), given.index)
         if stored != self._stored:
             self._stored = dict([*stored.items()][-REMEMBERED_MAX:])
             self._saved_ns = self._env.mono()
@@ -103,7 +99,3 @@ def _models_of(stored: _Stored) -> dict[str, TableModel]:
             model = outlined_model(outline)
             models[key] = TableModel(model, tuple(name for name in index if name in model.columns))
     return models
-
-
-def _outline(given: TableModel) -> bytes:
-    return (outline_of(given.model) if isinstance(given.model, Model) else given.model.outline).encode()

@@ -45,7 +45,6 @@ def small_blocks_and_no_secure_delete():
         patch.setattr(sqlite3, "connect", connect_without_secure_delete)
         patch.setattr("gossamer.crdt.engine.paging.PAGED_MIN", PAGED_MIN)
         patch.setattr("gossamer.crdt.core.blocks.BLOCK_ENTRIES", 8)
-        patch.setattr("gossamer.crdt.tables.scanned_fields.ROWS_MIN", 4)
         yield
 
 

@@ -23,7 +23,7 @@ from gossamer.crdt.tables.signature import signature_of
 from tests.mesh.state.test_large_tables import SEEDS, Sale, node_in, settled, some_sales, state_of
 from tests.mesh.state.test_sql_properties import copy_at_rest
 
-pytestmark = pytest.mark.usefixtures("small_blocks", "scanned_fields")
+pytestmark = pytest.mark.usefixtures("small_blocks")
 
 VALUES = {int: [0, 1, 5], str: ["a", "b", "ä"]}
 FIELDS = {"till": str, "cents": int, "units": int, "note": str, "shop": str, "tax": int}

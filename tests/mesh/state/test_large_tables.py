@@ -431,7 +431,6 @@ async def test_the_first_query_follows_a_setting_that_affects_only_one_record(tm
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.usefixtures("scanned_fields")
 async def test_an_index_of_any_earlier_or_later_moment_gives_the_right_answers(tmp_path, seed):
     """Its file and the state are copied at different moments, as a crash or a restore may leave them."""
     rng, expected, moments = Random(seed), {}, []

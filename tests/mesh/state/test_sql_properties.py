@@ -19,7 +19,7 @@ from gossamer.sim import World, converged
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.state.test_large_tables import CONFIG, node_in, state_of
 
-pytestmark = pytest.mark.usefixtures("small_blocks", "scanned_fields")
+pytestmark = pytest.mark.usefixtures("small_blocks")
 
 SEEDS = [
     0,

@@ -31,7 +31,8 @@ from gossamer.crdt.tables.model import model_of
 from gossamer.crdt.tables.outline import outline_of
 from gossamer.mesh.control.requests import CORE, requests_in
 from gossamer.mesh.control.responder import authorized
-from gossamer.mesh.control.table_requests import TableRead, Target
+from gossamer.mesh.control.table_read_requests import TableRead
+from gossamer.mesh.control.table_requests import Target
 from gossamer.mesh.control.trust_requests import Cut
 from gossamer.mesh.core.control_request import ControlQuery, ControlStream, NotSo
 from gossamer.mesh.core.extension import Extension

@@ -1,0 +1,149 @@
+"""Answers the requests of a table's reader (``crdt.tables.searches``) by asking the client's member."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import aclosing
+from typing import Any, TypeVar
+
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.value import Value
+from gossamer.crdt.tables.columns import UNDECIDED, stored_columns
+from gossamer.crdt.tables.flat import READ_TOGETHER
+from gossamer.crdt.tables.listing import NO_ROWS, Listing, Row, pack_record
+from gossamer.crdt.tables.model import stored_form
+from gossamer.crdt.tables.outlined_model import OutlinedModel
+from gossamer.crdt.tables.query import Range
+from gossamer.crdt.tables.searches import START, Changes, Fetch, Found, Search, Steps
+from gossamer.mesh.control.client.connection import Connection
+from gossamer.mesh.control.table_read_requests import GetRecords, Scan, Select
+from gossamer.mesh.control.table_requests import Target
+
+T = TypeVar("T")
+
+
+class MemberReads:
+    """Reads one table. Raises the errors of ``Connection.ask``."""
+
+    def __init__(self, connection: Connection, target: Callable[[], Target], model: OutlinedModel) -> None:
+        self._connection = connection
+        self._target = target
+        self._model = model
+
+    async def run(self, steps: Steps[T]) -> T:
+        answer: Any = None
+        while True:
+            try:
+                request = steps.send(answer)
+            except StopIteration as end:
+                return end.value  # type: ignore[no-any-return]
+            match request:
+                case Search():
+                    answer = await self._search(request)
+                case Fetch(ids):
+                    answer = await self._fetch(ids)
+                case Changes(since):
+                    response = await self._connection.ask(Select(table=self._target(), limit=0, changed_since=since))
+                    position, changed = response.get("changes", (START, None))
+                    answer = (tuple(position), changed)
+
+    async def _fetch(self, ids: Sequence[str]) -> Listing:
+        rows = Listing()
+        for at in range(0, len(ids), READ_TOGETHER):
+            request = GetRecords(table=self._target(), ids=[*ids[at : at + READ_TOGETHER]])
+            rows.add(_packed(await self._connection.ask(request)))
+        return rows
+
+    async def _search(self, search: Search) -> Found:
+        fields = self._fields_of(search)
+        answer = await self._connection.ask(Select(table=self._target(), **fields))
+        if answer.get("is_large"):
+            found = await self._scan(Scan(table=self._target(), **fields))
+        elif "skipped" in answer:
+            result = Listing(answer["result"]) if fields["result"] == "records" else answer["result"]
+            found = Found(result, Listing(answer["doubtful"]), answer["skipped"])
+        else:
+            found = await self._from_earlier_member(search, fields, answer)
+        if search.summed is not None and type(found.result) is str:
+            found.result = self._model.column_value(search.summed, found.result)
+        return found
+
+    def _fields_of(self, search: Search) -> dict[str, Any]:
+        query = search.query
+        sent = {name: wanted for name, wanted in query.conditions.items() if self._can_send(name, wanted)}
+        withheld = [name for name in query.conditions if name not in sent]
+        order = query.order
+        if order is not None and order not in self._model.columns:
+            withheld.append(order)
+            order = None
+        is_partial = search.is_partial or bool(withheld)
+        if is_partial and search.summed is not None:
+            withheld.append(search.summed)
+        has_rows = search.result in ("records", "ids")
+        return {
+            # A count in place of a partial sum needs no field.
+            "result": "records" if has_rows else "count" if is_partial else search.result,
+            "field": search.summed or "",
+            "equal": {name: stored_form(wanted) for name, wanted in sent.items() if type(wanted) is not Range},
+            "ranges": {name: stored_form((it.low, it.high)) for name, it in sent.items() if type(it) is Range},
+            "order": order,
+            "is_descending": query.is_descending,
+            "limit": query.end,
+            "offset": query.offset,
+            "only_ids": search.result == "ids",
+            "after": search.after,
+            "checked": (*search.checked, *withheld),
+            "is_partial": is_partial,
+            "without": tuple(search.without),
+        }
+
+    def _can_send(self, name: str, wanted: Any) -> bool:
+        """Whether the member would read this condition as it is meant."""
+        column = stored_columns(self._model)[name]
+        is_range = type(wanted) is Range
+        try:
+            for value in (wanted.low, wanted.high) if is_range else (wanted,):
+                if value is not None and column.compared_cell(value, is_range) is UNDECIDED:
+                    return False
+                self._model.column_value(name, stored_form(value))
+        except InvalidValue:
+            return False
+        return True
+
+    async def _scan(self, request: Scan) -> Found:
+        found = Found(NO_ROWS, NO_ROWS)
+        async with aclosing(self._connection.stream(request)) as items:
+            async for item in items:
+                if type(item) is dict:  # also if it begins again at another member
+                    found = Found(
+                        Listing() if request.result == "records" else item["result"], Listing(), item["skipped"]
+                    )
+                else:
+                    name, rows = item
+                    getattr(found, name).add(rows)
+        return found
+
+    async def _from_earlier_member(self, search: Search, fields: dict[str, Any], answer: dict[str, Any]) -> Found:
+        """A member of 0.8 skips and excludes nothing, and each record with an unfit field is doubtful to it."""
+        is_complete = not (fields["is_partial"] or search.without or search.after is not None)
+        if not is_complete:
+            request = Select(table=self._target(), equal=fields["equal"], ranges=fields["ranges"])
+            answer = await self._connection.ask(request)
+        if fields["result"] == "records" and not search.query.fields and not fields["is_partial"]:
+            stored = answer["result"] | answer["doubtful"]
+            kept = stored.keys() - search.without
+            ids = sorted(
+                (id for id in kept if search.after is None or id > search.after), reverse=fields["is_descending"]
+            )
+            rows = _packed({id: stored[id] for id in ids[: search.query.end]})
+            result = Listing((id,) for id, _ in rows) if search.result == "ids" else Listing(rows)
+            return Found(result, Listing(_packed(answer["doubtful"])))
+        if is_complete:
+            result = Listing(_packed(answer["result"])) if fields["result"] == "records" else answer["result"]
+            return Found(result, Listing(_packed(answer["doubtful"])))
+        nothing = NO_ROWS if fields["result"] == "records" else 0
+        return Found(nothing, Listing(_packed(answer["result"] | answer["doubtful"])))
+
+
+def _packed(plains: Mapping[str, Value]) -> list[Row]:
+    return [(id, pack_record(plain)) for id, plain in plains.items()]
