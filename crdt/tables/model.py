@@ -454,6 +454,7 @@ def _fitted(form: Form, shape: Shape, plain: Value, is_in_item: bool = False, la
     if type(plain) is not dict:
         return plain
     if form.kind == "dict":
+        plain, _ = split_lacking(plain)  # a list of models may have the same key as this list of dicts
         keys = [int(key) if has_int_keys(form) and _INTEGER.fullmatch(str(key)) else key for key in plain]
         entries = [_fitted(form.parts[1], shape.entries or REGISTER, entry) for entry in plain.values()]
         return dict(zip(keys, entries, strict=True))
