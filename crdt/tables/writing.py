@@ -89,10 +89,12 @@ class RecordWriter:
         shape: Shape,
         origin: EditOrigin | None = None,
         is_atomic: bool = True,
+        is_as_stored: bool = False,
     ) -> None:
         """``origin`` is what the program has based its edit on, if that may be an earlier state.
 
         Unless it ``is_atomic``, it writes as many changes as their size needs, and an error undoes nothing.
+        ``is_as_stored``: the items that it adds were read without a model, so they leave out their empty fields.
         """
         self._together = stored.doc.together if is_atomic else nullcontext
         self._origin = origin or EditOrigin(stored)
@@ -103,11 +105,9 @@ class RecordWriter:
         self._shape = shape
         self._marked: dict[Keys, str | None] = {}  # the parts that this change adds or removes
         self._items = ItemMarks(stored.doc, *stored.path)
-        self._is_as_stored = False
-
-    def create(self, value: dict[str, Value], is_as_stored: bool = False) -> None:
-        """``is_as_stored``: ``value`` was read without a model, so its items leave out their empty fields."""
         self._is_as_stored = is_as_stored
+
+    def create(self, value: dict[str, Value]) -> None:
         key, id = self._stored.path
         self._stored.parts.clear()
         with self._together():
@@ -239,8 +239,7 @@ class RecordWriter:
         self._items.forget(path, before, self._names_in(handle))
         marks: dict[Name, Fields | None] = {}
         for name, value in added.items():
-            is_as_stored = self._is_as_stored or LACKS in value
-            marks[name] = self._stored_fields(path, item, value) if is_as_stored else item.part_paths
+            marks[name] = self._stored_fields(path, item, value) if self._is_as_stored else item.part_paths
         self._items.assign(path, marks)
 
     def _mark_expanded(self, handle: List, path: Keys, item: Shape, values: list[Value], are_whole: bool) -> None:

@@ -63,7 +63,7 @@ FILLED = {
     "stock": Stock("mid", 4, [2]),
     "spare": Stock("low", 8, [1, 2]),
 }
-ACTIONS = ["old", "old", "edit", "save", "put", "revert", "trash", "delete", "copy", "restore"]
+ACTIONS = ["old", "old", "edit", "save", "put", "revert", "old revert", "trash", "delete", "copy", "restore"]
 
 
 def sync(*docs):
@@ -141,6 +141,10 @@ def test_two_versions_of_a_model_show_what_plain_objects_do(written_by, seed):
             order = orders["o"]
             change(order.lines, Random(how), f"i{step}")
             orders.revert(orders.save("o", order, base=orders["o"]))
+        elif action == "old revert":
+            old_orders = doc.table("orders", OldOrder)
+            kept = [line for line in old_orders["o"].lines if rng.random() < 0.5]
+            old_orders.revert(old_orders.save("o", OldOrder(kept), base=old_orders["o"]))
         elif action == "trash":
             del doc.table("orders", Order, trash=True)["o"]
             orders.undelete("o")
@@ -255,7 +259,7 @@ class Shop:
     offer: Line | None
 
 
-@pytest.mark.parametrize("values", [FILLED], ids=["filled"])
+@pytest.mark.parametrize("values", [FILLED, EMPTIED], ids=["filled", "emptied"])
 @pytest.mark.parametrize(
     "remove",
     [
@@ -313,6 +317,23 @@ def test_an_item_of_a_plain_map_shows_what_it_lacks_as_empty():
         order.lines.append(Line("jam"))
     assert before.tags == []
     assert orders["o"].lines == [before, Line("jam")]
+
+
+@dataclass
+class Draft:
+    lines: list[dict[str, int]]
+
+
+@dataclass
+class DraftedOrder(Order):
+    draft: Draft
+
+
+def test_a_list_of_dicts_is_not_taken_for_the_items_with_the_same_key():
+    orders = Document("a").table("orders", DraftedOrder)
+    order = DraftedOrder([Line("tea")], Draft([{"tea": 1}]))
+    orders.defaults({"o": order})
+    assert orders["o"] == order
 
 
 def test_an_item_without_a_mark_shows_what_it_lacks_as_empty():
