@@ -8,6 +8,7 @@ from decimal import MAX_PREC, Context, Decimal
 
 from gossamer.crdt.core.normal_forms import normalize
 from gossamer.crdt.tables.cells import Cell
+from gossamer.crdt.tables.sql_lists import boxed_list, unboxed
 
 _ACCENTS = re.compile(r"[\u0300-\u036f]")  # the marks of other blocks, such as Indic vowels, are parts of letters
 _LEADING_NUMBER = re.compile(r"\s*[-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d+)?", re.ASCII)
@@ -17,6 +18,8 @@ _EXACT = Context(prec=MAX_PREC, traps=[])  # the program's own context may round
 def add_functions(connection: sqlite3.Connection) -> None:
     connection.create_function("casefold", 1, _casefold, deterministic=True)
     connection.create_function("unaccent", 1, _unaccent, deterministic=True)
+    connection.create_function("_boxed_list", 1, boxed_list, deterministic=True)
+    connection.create_function("_unboxed", 1, unboxed, deterministic=True)
     connection.create_aggregate("decimal_sum", 1, _DecimalSum)  # type: ignore[arg-type]  # the stubs allow only int
 
 

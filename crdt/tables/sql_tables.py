@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, KeysView, Sequence, ValuesView
 from functools import lru_cache
 from typing import Any, NamedTuple
@@ -13,11 +12,11 @@ from gossamer.crdt.tables.columns import affinity_of
 from gossamer.crdt.tables.described_model import outlined
 from gossamer.crdt.tables.model import Model, PlainModel
 from gossamer.crdt.tables.outlined_model import OutlinedModel
+from gossamer.crdt.tables.sql_lists import Use, list_cell, uses_of
 from gossamer.crdt.typed.fields import TYPES_CACHED
 
 ID_COLUMN = "_id"
-_JSON_OF_PARAMETER = re.compile(r"json\w*\s*\(\s*\?", re.IGNORECASE)
-_COMPARED = r"""[]"`]?\s*([=!<>]+|is(\s+not)?)\s*\?"""  # with a parameter; it follows the name of a column
+_LISTS = (list, tuple, set, frozenset, KeysView, ValuesView, range)
 
 
 class TableModel(NamedTuple):
@@ -47,16 +46,38 @@ def columns_of(model: PlainModel) -> list[Column]:
 def parameter_cells(statement: str, parameters: Sequence[Any], models: Iterable[PlainModel]) -> tuple[Cell, ...]:
     """Convert the parameters of a statement about tables with these ``models``. Raises ``InvalidValue``.
 
-    A list becomes one text of JSON. Other libraries take all parameters as a list, or expand it for ``IN``. So it is
-    refused, instead of matching nothing, unless a function or a column of the statement can be meant for JSON.
+    A list becomes one text of JSON. Other libraries take all parameters as a list, or expand it for ``IN (?)``. So it
+    is refused, instead of matching nothing, wherever the statement does not take a list or JSON.
     """
-    listed = [[*value] if isinstance(value, KeysView | ValuesView | range) else value for value in parameters]
-    has_list = any(isinstance(value, list | tuple | set | frozenset) for value in listed)
-    if has_list and not _JSON_OF_PARAMETER.search(statement):
-        nested = [column.name for model in models for column in columns_of(model) if not column.type]
-        if not any(re.search(rf"\b{re.escape(name)}{_COMPARED}", statement, re.IGNORECASE) for name in nested):
+    uses = uses_of(statement) if parameters else ()
+    cells = []
+    for position, value in enumerate(parameters):
+        if type(value) not in (str, int) and isinstance(value, _LISTS):
+            models = [*models]
+            cells.append(_cell_of_list(value, [use for use in uses if use.position == position], models))
+        else:
+            cells.append(cell_of(value))
+    for use in uses:
+        if use.role == "in" and use.position < len(cells):
+            cell = cells[use.position]
+            if not (type(cell) is str and cell.startswith("[")):  # a member gets a client's list as JSON
+                raise InvalidValue(
+                    f"`IN ?` takes a list, got {parameters[use.position]!r:.80}: write `= ?` for one value"
+                )
+    return tuple(cells)
+
+
+def _cell_of_list(items: Any, uses: Sequence[Use], models: Sequence[PlainModel]) -> Cell:
+    for use in uses:
+        if use.role == "value" and not any(_may_hold_json(model, use.compared) for model in models):
             raise InvalidValue(
-                "a list or a tuple is one parameter: pass each value as an argument of its own, or write "
-                "`IN (SELECT value FROM json_each(?))`, or `json(?)` for a list as a whole"
+                "a list or a tuple is one parameter: pass each value as an argument of its own, or write `IN ?` "
+                "without parentheses, or `json(?)` for a list as a whole"
             )
-    return tuple(map(cell_of, listed))
+    if any(use.role in ("in", "each") for use in uses):
+        return list_cell(items)
+    return cell_of([*items] if isinstance(items, KeysView | ValuesView | range) else items)
+
+
+def _may_hold_json(model: PlainModel, names: Sequence[str]) -> bool:
+    return any(not column.type and column.name.lower() in names for column in columns_of(model))

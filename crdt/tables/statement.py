@@ -7,7 +7,6 @@ and so it cannot name any table of the mirror.
 
 from __future__ import annotations
 
-import re
 import sqlite3
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence
@@ -18,7 +17,9 @@ from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.tables.columns import FIELDS_MAX
 from gossamer.crdt.tables.mirror_database import Connection, quoted
 from gossamer.crdt.tables.sql_functions import add_functions
+from gossamer.crdt.tables.sql_lists import uses_of
 from gossamer.crdt.tables.sql_tables import ID_COLUMN
+from gossamer.crdt.tables.sql_tokens import replaced, tokens_of, with_strict_names
 
 STATEMENT_BYTES_MAX = 100_000
 VALUE_BYTES_MAX = 16 << 20
@@ -30,8 +31,9 @@ _READING = {sqlite3.SQLITE_SELECT, sqlite3.SQLITE_READ, sqlite3.SQLITE_FUNCTION,
 _UNSAFE_FUNCTIONS = {"load_extension", "fts3_tokenizer"}
 _TABLE_FUNCTIONS = ("json_each", "json_tree")
 _SCHEMA_PAGE = 1  # the root of `sqlite_master`
-_IMPLICIT_JOIN = re.compile(r"\b(using|natural)\b", re.IGNORECASE)  # SQLite does not report the columns that it reads
+_IMPLICIT_JOINS = ("using", "natural")  # SQLite does not report the columns that they read
 _READ_ONLY = "A statement must be one SELECT, and cannot write"
+_QUOTES = "Double quotes enclose a name, so write a string in single quotes"
 
 Fields = Mapping[str, tuple[str, ...]]  # the names of the fields, by the key of their table
 
@@ -43,12 +45,16 @@ class Checked(NamedTuple):
     tables: tuple[str, ...]
     value_bytes_max: int
     fields_read: Fields  # those on which its result may depend
+    spellings: tuple[tuple[str, str], ...]  # each part of ``text`` that was replaced, with what the caller wrote
 
 
 def check(text: str, parameters: int, fields: Fields) -> Checked:
     """Compile a statement with this many ``parameters``. Raises ``InvalidValue``."""
+    replacements = [use.replacement for use in uses_of(text) if use.replacement is not None]
+    spellings = tuple((it.text, text[it.start : it.end]) for it in replacements)
     obstacles = unreadable_tables(fields)
     named = [key for key in fields if key not in obstacles and _may_name(text, key)]
+    text = replaced(text, replacements)
     read: set[tuple[str, str]] = set()
     with closing(Connection(cached_statements=0)) as empty:
         empty.text_factory = lambda raw: raw.decode(errors="replace")  # the compiled form shows literal bytes as text
@@ -65,6 +71,11 @@ def check(text: str, parameters: int, fields: Fields) -> Checked:
             program = empty.execute(f"EXPLAIN {text}", [None] * parameters).fetchall()
         except (sqlite3.Error, ValueError) as wrong:
             raise InvalidValue(f"{reason_of(wrong)}. {_READ_ONLY}. {_known(fields, named, obstacles)}") from None
+        try:
+            if '"' in text:
+                empty.execute(f"EXPLAIN {with_strict_names(text)}", [None] * parameters).close()
+        except sqlite3.Error as wrong:
+            raise InvalidValue(f"{reason_of(wrong)}. {_QUOTES}. {_known(fields, named, obstacles)}") from None
     width = 0
     for _, opcode, _, second, *rest in program:
         if (opcode == "OpenRead" and second == _SCHEMA_PAGE) or (opcode == "VOpen" and rest[1] not in allowed):
@@ -76,9 +87,9 @@ def check(text: str, parameters: int, fields: Fields) -> Checked:
     if any((key, "ROWID") in read and "ROWID" not in fields[key] for key in named):  # some builds would give NULL
         raise InvalidValue(f"no such column: rowid. {_known(fields, named, obstacles)}")
     tables = tuple(key for stub, key in stubs.items() if any(table == stub for table, _ in read))
-    may_read_all = _IMPLICIT_JOIN.search(text) is not None
+    may_read_all = any(token.symbol in _IMPLICIT_JOINS for token in tokens_of(text))
     fields_read = {key: tuple(name for name in fields[key] if may_read_all or (key, name) in read) for key in tables}
-    return Checked(text, tables, min(VALUE_BYTES_MAX, ROW_BYTES_MAX // width), fields_read)
+    return Checked(text, tables, min(VALUE_BYTES_MAX, ROW_BYTES_MAX // width), fields_read, spellings)
 
 
 def _refuse_named_parameters(empty: Connection, text: str) -> None:

@@ -141,7 +141,7 @@ def run(
         restrict(connection, checked.value_bytes_max, lambda _: None)
         connection.set_progress_handler(must_end, PROGRESS_STEPS)
         with closing(connection.execute(checked.text, parameters)) as cursor:
-            return _column_names(cursor), _fetch(cursor)
+            return _column_names(cursor, checked), _fetch(cursor)
     except (sqlite3.Error, UnicodeDecodeError) as wrong:
         code = getattr(wrong, "sqlite_errorcode", 0) & 0xFF
         if code in _DAMAGE:
@@ -167,7 +167,7 @@ def run_short(
         connection.set_progress_handler(chain(repeat(False, SHORT_CALLBACKS), repeat(True)).__next__, SHORT_STEPS)
         cursor = connection.execute(checked.text, parameters)
         try:
-            return _column_names(cursor), _fetch(cursor)
+            return _column_names(cursor, checked), _fetch(cursor)
         finally:
             cursor.close()
     except (sqlite3.Error, UnicodeDecodeError):
@@ -231,8 +231,10 @@ def _overlay_table(key: str) -> str:
     return f"temp.{quoted(f'mirror:overlay:{key}')}"
 
 
-def _column_names(cursor: sqlite3.Cursor) -> tuple[str, ...]:
+def _column_names(cursor: sqlite3.Cursor, checked: Checked) -> tuple[str, ...]:
     names = tuple([column[0] for column in cursor.description])
+    for replacement, written in checked.spellings:  # a column without AS is named by its text
+        names = tuple([name.replace(replacement, written) for name in names])
     if len(set(names)) < len(names):
         ((name, count),) = Counter(names).most_common(1)
         raise InvalidValue(f"the result has {count} columns named {name!r:.80}: rename them with AS")

@@ -1,0 +1,81 @@
+"""Splits SQL into tokens by SQLite's rules (its ``tokenize.c``), so that no string or comment is mistaken for code."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import NamedTuple
+
+_NAME_CHAR = r"[0-9A-Za-z_$\x80-\U0010ffff]"
+_TOKEN = re.compile(
+    rf"""
+    (?P<space>[ \t\n\f\r\ufeff]+ | --[^\n]* | /\*.*?(?:\*/|\Z))
+    | (?P<string>'(?:[^']|'')*+')
+    | (?P<quoted>"(?:[^"]|"")*+" | `(?:[^`]|``)*+` | \[[^\]]*+\])
+    | (?P<unclosed>['"`\[].*)
+    | (?P<parameter>\?[0-9]*)
+    | (?P<word>{_NAME_CHAR}+)
+    | (?P<operator>->> | -> | [=!<>]= | <> | << | >> | .)
+    """,
+    re.VERBOSE | re.DOTALL,
+)
+
+
+class Token(NamedTuple):
+    """``kind`` is the name of a group above. A keyword is a word, and so is each part of a number."""
+
+    kind: str
+    text: str
+    start: int
+
+    @property
+    def end(self) -> int:
+        return self.start + len(self.text)
+
+    @property
+    def symbol(self) -> str:
+        """A keyword in lower case, or an operator. It is empty for strings and quoted names."""
+        return self.text.lower() if self.kind in ("word", "operator") else ""
+
+    @property
+    def name(self) -> str | None:
+        """The name that it spells, without quotes."""
+        if self.kind != "quoted":
+            return self.text if self.kind == "word" else None
+        quote = self.text[-1]
+        return self.text[1:-1].replace(quote * 2, quote)
+
+
+class Replacement(NamedTuple):
+    start: int
+    end: int
+    text: str
+
+
+def tokens_of(text: str) -> list[Token]:
+    """Return the tokens, without spaces and comments."""
+    matches = _TOKEN.finditer(text)
+    return [Token(str(it.lastgroup), it[0], it.start()) for it in matches if it.lastgroup != "space"]
+
+
+def replaced(text: str, replacements: Iterable[Replacement]) -> str:
+    """Apply replacements, which are in the order of the text and do not overlap."""
+    parts = []
+    done = 0
+    for replacement in replacements:
+        parts += [text[done : replacement.start], replacement.text]
+        done = replacement.end
+    return "".join([*parts, text[done:]])
+
+
+def with_strict_names(text: str) -> str:
+    """Put each name that has double quotes into backticks, in which SQLite never reads an unknown one as a string.
+
+    SQLite has a setting for this, which Python offers only from 3.12.
+    """
+    replacements = []
+    for token in tokens_of(text):
+        if token.name is not None and token.text.startswith('"'):
+            escaped = token.name.replace("`", "``")
+            replacements.append(Replacement(token.start, token.end, f" `{escaped}` "))
+    return replaced(text, replacements)
