@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any
 
 import gossamer
-from gossamer.mesh.core.blocking import is_loop_bound
+from gossamer.mesh.core.blocking import Blocking, is_loop_bound
 from tests.public_api import Field, function_of, is_ours, listed, members, named_by, names_in, tree_of
 
 STUB = Path(__file__).resolve().parent.parent / "mesh" / "blocking_types.pyi"
@@ -81,7 +81,8 @@ def loop_bound_classes() -> list[type]:
 def blocking_members(cls: type) -> dict[str, Any]:
     """The members of ``cls`` that its proxy has."""
     own_life = {"__enter__", "__exit__", "__aenter__", "__aexit__", "blocking", "running"} if cls in ROOTS else set()
-    added = dict(vars(cls._proxy_base)) if hasattr(cls, "_proxy_base") else {}
+    proxy_bases = [base for base in getattr(cls, "_proxy_base", Blocking).__mro__ if Blocking in base.__mro__[1:]]
+    added = {name: each for base in reversed(proxy_bases) for name, each in vars(base).items()}
     found = members(cls) | {name: each for name, each in added.items() if name in members(cls._proxy_base)}
     return {name: each for name, each in found.items() if name not in LEFT_OUT | own_life}
 
