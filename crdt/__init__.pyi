@@ -5,8 +5,8 @@
 from gossamer.crdt.core.causal import (Op, Store)
 from gossamer.crdt.core.clock import (VectorClock)
 from gossamer.crdt.core.errors import (
-    ActorReused, BoundExceeded, CausalBufferFull, ChangeTooLarge, CrdtError, HistoryCut, InvalidBytes, InvalidValue,
-    LogClosed, ObjectRemoved, TransactionOpen, TypeClash, UnknownOperation,
+    ActorReused, BoundExceeded, CausalBufferFull, ChangeTooLarge, CrdtError, Duplicate, HistoryCut, InvalidBytes,
+    InvalidValue, LogClosed, ObjectRemoved, TransactionOpen, TypeClash, UnknownOperation,
 )
 from gossamer.crdt.core.value import (DEPTH_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX, Value)
 from gossamer.crdt.document import (Document)
@@ -31,9 +31,9 @@ from gossamer.crdt.types.text import (Text)
 
 __all__ = [
     "ActorReused", "BoundExceeded", "Bounded", "CHANGE_BYTES_MAX", "CausalBufferFull", "Change", "ChangeTooLarge",
-    "Conflict", "Counter", "CrdtError", "Cursor", "DEPTH_MAX", "Document", "Event", "FieldChange", "Flag", "Handle",
-    "HistoryCut", "InvalidBytes", "InvalidValue", "Item", "KEY_BYTES_MAX", "List", "LogClosed", "Map", "Multi",
-    "ObjectRemoved", "Objects", "Op", "Range", "RecordChange", "Register", "Restored", "Set", "Store", "StrictFlag",
-    "StrictSet", "Table", "Text", "Transaction", "TransactionOpen", "TypeClash", "UnknownOperation", "VALUE_BYTES_MAX",
-    "Value", "VectorClock", "fold",
+    "Conflict", "Counter", "CrdtError", "Cursor", "DEPTH_MAX", "Document", "Duplicate", "Event", "FieldChange", "Flag",
+    "Handle", "HistoryCut", "InvalidBytes", "InvalidValue", "Item", "KEY_BYTES_MAX", "List", "LogClosed", "Map",
+    "Multi", "ObjectRemoved", "Objects", "Op", "Range", "RecordChange", "Register", "Restored", "Set", "Store",
+    "StrictFlag", "StrictSet", "Table", "Text", "Transaction", "TransactionOpen", "TypeClash", "UnknownOperation",
+    "VALUE_BYTES_MAX", "Value", "VectorClock", "fold",
 ]

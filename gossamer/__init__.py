@@ -20,7 +20,7 @@ if not os.path.isdir(os.path.join(__path__[0], "mesh")):
 _NAMES = {
     "gossamer.crdt": "Bounded Counter Cursor FieldChange Flag List Map Multi Range RecordChange Register Set Text",
     "gossamer.crdt.core.errors": (
-        "BoundExceeded ChangeTooLarge CrdtError InvalidValue ObjectRemoved TransactionOpen TypeClash"
+        "BoundExceeded ChangeTooLarge CrdtError Duplicate InvalidValue ObjectRemoved TransactionOpen TypeClash"
     ),
     "gossamer.crdt.core.root_errors": "MayHaveHappened NotPermitted TryAgain UsageError",
     "gossamer.crdt.typed.registration": "register_type",

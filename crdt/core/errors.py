@@ -47,6 +47,20 @@ class InvalidValue(CrdtError, ValueRefused):
         return f"{where}: {self.rule}" if self.path else self.rule
 
 
+class Duplicate(InvalidValue):
+    """The records ``ids`` of ``table`` are equal in ``fields``, which the table was opened to keep ``unique``.
+
+    A write that raises it has written nothing. Its ``ids`` begin with the stored records that have the value, and end
+    with those that it would have given the value, at most 100 of each. ``duplicates()`` returns one for each group.
+    """
+
+    def __init__(self, rule: str, table: str, fields: Sequence[str], ids: Sequence[str]) -> None:
+        super().__init__(rule)
+        self.table = table
+        self.fields = tuple(fields)
+        self.ids = tuple(ids)
+
+
 class TypeClash(CrdtError, UsageError, TypeError):
     """``path`` holds a value of the types ``found``, not ``wanted``. Delete it first, or use another key."""
 

@@ -68,6 +68,15 @@ def mark_declared(doc: DocumentWriter, path: Keys) -> None:
             assign(doc, mark_of(path, "declared"), [list(path), False])
 
 
+def would_declare(doc: DocumentWriter, path: Keys) -> bool:
+    """Whether ``declare`` would store a value for the leaf at ``path``."""
+    return not _is_declared(doc, path) and _is_vacant(doc, path)
+
+
+def _is_vacant(doc: DocumentWriter, path: Keys) -> bool:
+    return shown_at(doc, path) is None and not _is_overwritten(doc, path)
+
+
 def _is_declared(doc: DocumentWriter, path: Keys) -> bool:
     return shown_at(doc, mark_of(path, "declared")) is not None
 
@@ -88,7 +97,7 @@ def _leaves(values: dict[str, Value], above: Keys, records: Container[Keys]) -> 
 
 def _declare_leaf(doc: DocumentWriter, path: Keys, value: Value) -> None:
     with suppress(TypeClash):  # another version has declared a default of another shape above it, which stays
-        if shown_at(doc, path) is None and not _is_overwritten(doc, path):
+        if _is_vacant(doc, path):
             assign(doc, as_wire(path), value)
         assign(doc, mark_of(path, "declared"), [list(path), False])
 

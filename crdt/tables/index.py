@@ -364,6 +364,10 @@ class Index:
 
         return self._with_rows(doc, used)
 
+    def with_table(self, doc: DocumentWriter, use: Callable[[MirrorTable], T]) -> T:
+        """Return what ``use`` makes of the complete table. Inside a transaction, that has its writes."""
+        return self._with_rows(doc, lambda _: use(self.complete(doc)))
+
     def snapshot(self, doc: DocumentWriter, model: OutlinedModel) -> tuple[Snapshot, Lookup]:
         """Return the present rows, for a search that takes many turns."""
 

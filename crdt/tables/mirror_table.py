@@ -68,6 +68,7 @@ class Schema(msgspec.Struct, array_like=True):
     numbers: dict[bytes, int] = {}  # by identity
     indexed: list[int] = []
     unfilled: list[int] = []  # their cells and marks are missing in the rows beyond ``Counts.filled_to``
+    combined: list[list[int]] = []  # the columns of each index that has several
 
 
 class Counts(msgspec.Struct, array_like=True):
@@ -169,6 +170,9 @@ class MirrorTable:
         self.database.write(f"DELETE FROM {self._names.marks} WHERE number = ?", [(number,)])
         self.schema.indexed = [it for it in self.schema.indexed if it != number]
         self.schema.unfilled = [it for it in self.schema.unfilled if it != number]
+        for numbers in [it for it in self.schema.combined if number in it]:
+            self.database.write(f"DROP INDEX IF EXISTS main.{self._index(_index_name(numbers))}")
+            self.schema.combined.remove(numbers)
         self.counts.times.pop(number, None)
         self._review_marks([number])
 
@@ -224,6 +228,18 @@ class MirrorTable:
         self.counts.analysed = 0  # the statistics lack this index
         self._layout = None
         self.uncommitted += 1
+
+    def index_on(self, numbers: list[int]) -> str:
+        """Return the name of the index on these columns. One on several is created at its first use."""
+        name = self._index(_index_name(numbers))
+        if len(numbers) > 1 and numbers not in self.schema.combined:
+            cells = ", ".join(f"c{number}" for number in numbers)
+            self.database.write(f"CREATE INDEX IF NOT EXISTS main.{name} ON {quoted(self.name)} ({cells}, id)")
+            self.schema.combined.append(numbers)
+            self.counts.analysed = 0
+            self._layout = None
+            self.uncommitted += 1
+        return name
 
     def analyse(self) -> None:
         """Renew the statistics by which SQLite plans a query, if the number of rows has doubled or halved."""
@@ -395,6 +411,8 @@ class MirrorTable:
 
         tests = [is_in("id", "1"), is_in("position", "length = stored.length")]
         tests += [is_in(f"by{number}", f"c{number} IS stored.c{number}") for number in self.schema.indexed]
+        for numbers in self.schema.combined:
+            tests.append(is_in(_index_name(numbers), " AND ".join(f"c{it} IS stored.c{it}" for it in numbers)))
         tests.append(f"rowid IN (SELECT rowid FROM {self._by_id} WHERE id IN ({placeholders(len(ids))}))")
         select = f"SELECT id FROM {self._names.rows} AS stored NOT INDEXED WHERE {' AND '.join(tests)}"
         return Counter(map(_id_of, self.database.execute(select, ids))) == Counter(ids)
@@ -420,6 +438,10 @@ def changes_since(connection: Connection, layout: Layout, since: Position) -> tu
             return (name, number + len(ids)), [*dict.fromkeys(ids)]
     ((end,),) = connection.execute(f"SELECT ifnull(max(end), 0) FROM {log}").fetchall()
     return (layout.log, end), None
+
+
+def _index_name(numbers: Iterable[int]) -> str:
+    return "by" + "+".join(map(str, numbers))
 
 
 def _assignments(names: Iterable[str]) -> str:

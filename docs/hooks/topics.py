@@ -12,7 +12,7 @@ TOPICS = {
     "[Starting and stopping](../guides/embedding.md)": "start stop running",
     "[Joining](../concepts/joining.md)": "join_state wait_for_members members retire",
     "This node": "name id mesh_name addresses is_loopback_only sign_token",
-    "[Tables](../guides/tables.md) and [queries](../guides/queries.md)": "table sql live",
+    "[Tables](../guides/tables.md) and [queries](../guides/queries.md)": "table duplicates sql live",
     "[Shared values](value-types.md)": "map list set counter text register flag bounded_counter multi_value",
     "Spaces and namespaces": "space spaces drop_space rejected_writes namespace",
     "[Blobs](../guides/blobs.md) and local storage": "blobs store",

@@ -24,6 +24,7 @@ from gossamer.crdt.tables.model import Model
 from gossamer.crdt.tables.reading import ABSENT, ids_in, maps_of
 from gossamer.crdt.tables.searches import NotCurrent, Steps, run_steps
 from gossamer.crdt.tables.trash import check_time
+from gossamer.crdt.tables.unique import Unique
 from gossamer.mesh.base.callbacks import log as logger
 from gossamer.mesh.base.errors import AccessDenied
 from gossamer.mesh.base.first_use import is_behind
@@ -60,8 +61,9 @@ class Table(crdt.Table[Record], Generic[Record]):
         name_of: Callable[[str], str] = str,
         strict: bool | None = None,
         trash: bool | None = None,
+        unique: Unique = (),
     ) -> None:
-        super().__init__(doc, key, model, index, strict, trash)
+        super().__init__(doc, key, model, index, strict, trash, unique)
         self._watchable = watchable
         self._name_of = name_of
 

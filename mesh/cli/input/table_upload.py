@@ -28,6 +28,7 @@ from gossamer.mesh.control.session import PART_BYTES
 Mode: TypeAlias = Literal["add", "update", "missing"]
 
 REQUESTS: dict[Mode, str] = {"add": "table-import", "update": "table-update", "missing": "table-import-missing"}
+DUPLICATE_REMEDY = "change the value, or allow duplicates with --no-unique"
 PIPE_BYTES_MAX = 16 << 30  # more than a node accepts of usual rows; an endless pipe must not fill the disk
 
 _encode = Encoder().encode
@@ -94,7 +95,8 @@ class TableUpload:
             raise ConnectionLost(lost.text, remedy) from None
         if refused := dict(answer.get("refused", ())):
             rows = self._content.rows_of(refused)
-            problems = [Problem(text, "make the record smaller", rows.get(index, 0)) for index, text in refused.items()]
+            remedy = DUPLICATE_REMEDY if answer.get("are_duplicates") else "make the record smaller"
+            problems = [Problem(text, remedy, rows.get(index, 0)) for index, text in refused.items()]
             raise BadFile(problems, len(problems), self._content.unit)
         return answer
 

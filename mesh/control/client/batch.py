@@ -78,7 +78,8 @@ class ClientBatch:
     def _number_of(self, table: ClientTable[Any]) -> int:
         # A program may open a table for each write, and its outline should still be sent once.
         for number, known in enumerate(self._tables):
-            if known._key == table._key and known._model is table._model and known._has_trash == table._has_trash:
+            has_same_options = known._has_trash == table._has_trash and known._unique == table._unique
+            if known._key == table._key and known._model is table._model and has_same_options:
                 return number
         self._tables.append(table)
         return len(self._tables) - 1

@@ -40,6 +40,8 @@ class TableMemory:
     trash_tables: set[tuple[str, str]] = field(default_factory=set)  # those opened with a trash, by space and key
     sql_warnings: set[tuple[str, str, str]] = field(default_factory=set)  # the space, key and cause of those logged
     handles: dict[str, dict[str, TableReads[Any]]] = field(default_factory=dict)  # the last opened, by space and key
+    # The last opened with each constraint, by space, and by key and fields.
+    unique: dict[str, dict[tuple[str, tuple[str, ...]], TableReads[Any]]] = field(default_factory=dict)
     statements: BoundedDict[object, Any] = field(default_factory=lambda: BoundedDict(CHECKED_MAX))  # see ``sql``
     later_ids: WeakSet[LaterIds] = field(default_factory=WeakSet)  # those without ``ids``
     direct: DirectReads = field(default_factory=DirectReads)

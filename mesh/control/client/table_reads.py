@@ -18,6 +18,7 @@ from gossamer.crdt.tables.reading import ABSENT
 from gossamer.crdt.tables.rows import View
 from gossamer.crdt.tables.searches import NotCurrent, Steps, run_steps
 from gossamer.crdt.tables.table_reader import NOTHING_WRITTEN, Overlay, TableReader, Written
+from gossamer.crdt.tables.unique import Unique, constraints_of
 from gossamer.mesh.control.client.connection import Connection
 from gossamer.mesh.control.client.member_reads import MemberReads
 from gossamer.mesh.control.client.table_memory import TableMemory
@@ -46,6 +47,7 @@ class TableReads(Generic[Record]):
         index: str | Iterable[str],
         strict: bool | None,
         trash: bool | None,
+        unique: Unique = (),
     ) -> None:
         self._connection = connection
         self._memory = memory
@@ -53,17 +55,21 @@ class TableReads(Generic[Record]):
         self._key = check_key(key)
         self._model = model_of(model)
         self._indexed = self._model.indexed(index)
+        self._constraints = constraints_of(key, self._model, unique)
+        self._unique = tuple(constraint.fields for constraint in self._constraints)
         self._strict = strict
         self._has_trash = trash
         self._outline = outline_of(self._model).encode()
         self._reader = TableReader(key, self._model, strict is not False)
         self._outlined = self._reader.described.outlined
         self._audit = memory.audits.setdefault(self._model, {}).setdefault((space, key), Audit())
-        self._identity = (key, self._outlined, self._indexed, trash)
+        self._identity = (key, self._outlined, self._indexed, trash, self._unique)
         if trash:
             memory.trash_tables.add((space, key))
         if not is_reserved(key):  # each use of it raises, but statements about other tables must not
             memory.handles.setdefault(space, {})[key] = self
+            for fields in self._unique:
+                memory.unique.setdefault(space, {})[key, fields] = self
 
     @overload
     async def get(self, id: str, /) -> Record | None: ...
@@ -196,7 +202,7 @@ class TableReads(Generic[Record]):
         trash = self._has_trash
         if trash is None and (self._space, self._key) in self._memory.trash_tables:
             trash = True  # the handle with the option may have sent no request, so the table may not store it yet
-        return Target(self._space, self._key, self._outline, self._indexed, after, trash, views or {})
+        return Target(self._space, self._key, self._outline, self._indexed, after, trash, views or {}, self._unique)
 
     def _given(self) -> GivenTable:
         """For a statement. The client decides what an unfit cell means, since it has the class."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import suppress
 
 import msgspec
@@ -10,6 +11,7 @@ from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.tables.described_model import outlined
 from gossamer.crdt.tables.outlined_model import outlined_model
 from gossamer.crdt.tables.sql_tables import TableModel
+from gossamer.crdt.tables.unique import CONSTRAINTS_MAX, Constraint, Fields
 from gossamer.mesh.base.callbacks import log
 from gossamer.mesh.state.disk.index_files import IndexFiles
 from gossamer.transport.base import SECOND, Env, Timer
@@ -18,17 +20,27 @@ from gossamer.transport.bounded_dict import BoundedDict
 REMEMBERED_MAX = 1024  # tables; beyond that, the one that was given a model first is forgotten
 SAVE_EVERY_NS = SECOND  # at most; clients with two versions of a model may take turns
 
-_Stored = dict[str, tuple[bytes, tuple[str, ...]]]  # an outline and its indexed fields, by the key of the table
+
+class _Entry(msgspec.Struct, array_like=True):
+    outline: bytes
+    indexed: tuple[str, ...]
+    unique: tuple[tuple[bytes, Fields], ...] = ()  # each with the outline of the handle that had it
+
+
+_Stored = dict[str, _Entry]  # by the key of the table
 
 
 class TableModels:
     """The program's ``own`` models, and the schema (outline) that the node was last given for each table.
 
     The outlines outlive a restart, so that a command can read a table before any program or client has opened it.
+    So do the constraints of ``unique=``, for imports. A handle without any leaves those as they are.
     """
 
     def __init__(self, env: Env, files: IndexFiles | None) -> None:
         self.own: dict[str, TableModel] = {}
+        self.own_constraints: dict[tuple[str, Fields], Constraint] = {}  # by their table and fields
+        self._constraints: BoundedDict[str, BoundedDict[Fields, Constraint]] = BoundedDict(REMEMBERED_MAX)  # this run's
         self._env = env
         self._files = files
         self._given: BoundedDict[str, TableModel] = BoundedDict(REMEMBERED_MAX)  # in this run
@@ -43,9 +55,35 @@ class TableModels:
             return False
         latest[key] = given
         self._given[key] = given
+        self._save_soon()
+        return True
+
+    def note_constraints(self, constraints: Iterable[Constraint], *, is_own: bool) -> None:
+        """Record those of a handle. Together, the handles of a run replace the constraints of earlier runs."""
+        for constraint in constraints:
+            if is_own:
+                self.own_constraints[constraint.key, constraint.fields] = constraint
+            if constraint.key not in self._constraints:
+                self._constraints[constraint.key] = BoundedDict(CONSTRAINTS_MAX)
+            known = self._constraints[constraint.key]
+            if constraint.fields not in known or known[constraint.fields].model is not constraint.model:
+                known[constraint.fields] = constraint
+                self._save_soon()
+
+    def constraints(self, key: str) -> list[Constraint]:
+        """Return those with which the program or clients have last opened a table."""
+        if key in self._constraints:
+            return [*self._constraints[key].values()]
+        entry = self._read().get(key)
+        constraints = []
+        for outline, fields in () if entry is None else entry.unique:
+            with suppress(InvalidValue):  # a later release has written it
+                constraints.append(Constraint(key, outlined_model(outline), fields))
+        return constraints
+
+    def _save_soon(self) -> None:
         if self._files is not None and self._timer is None and not self._env.elsewhere():
             self._timer = self._env.call_at(max(self._env.mono(), self._saved_ns + SAVE_EVERY_NS), self.save)
-        return True
 
     def defaults(self) -> dict[str, TableModel]:
         """Return a model for each known table. The program's own comes first, then the latest outline."""
@@ -64,7 +102,8 @@ class TableModels:
             return
         stored = dict(self._read())
         for key, given in self._given.items():
-            stored[key] = (outlined(given.model).outline.encode(), given.index)
+            unique = tuple((it.model.outline.encode(), it.fields) for it in self.constraints(key))
+            stored[key] = _Entry(outlined(given.model).outline.encode(), given.index, unique)
         if stored != self._stored:
             self._stored = dict([*stored.items()][-REMEMBERED_MAX:])
             self._saved_ns = self._env.mono()
@@ -94,8 +133,8 @@ def _read_outlines(files: IndexFiles) -> _Stored:
 
 def _models_of(stored: _Stored) -> dict[str, TableModel]:
     models = {}
-    for key, (outline, index) in stored.items():
+    for key, entry in stored.items():
         with suppress(InvalidValue):  # a later release has written it
-            model = outlined_model(outline)
-            models[key] = TableModel(model, tuple(name for name in index if name in model.columns))
+            model = outlined_model(entry.outline)
+            models[key] = TableModel(model, tuple(name for name in entry.indexed if name in model.columns))
     return models

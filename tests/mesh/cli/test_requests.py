@@ -38,6 +38,7 @@ ALLOWED = {
         client-load* client-note* client-command* export table-export
         table-get* table-changed* table-select* table-watch table-put table-add table-delete table-save table-revert
         table-batch table-get-many* table-expire table-lacking* table-fill table-clear table-defaults
+        table-scan* table-share* table-unique-write table-duplicates*
         trash-delete trash-revert trash-batch trash-list* trash-undelete trash-empty
         sql* sql-preview* space-tables* table-records* table-count*""",
 }

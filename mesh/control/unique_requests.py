@@ -1,0 +1,66 @@
+"""The control requests that a client needs for ``unique=``."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, cast
+
+import msgspec
+
+from gossamer.mesh.control import requests
+from gossamer.mesh.control.table_read_requests import TableRead
+from gossamer.mesh.control.table_requests import TableWrite, has_space
+from gossamer.mesh.core.control_request import ControlRequest, ControlStream
+from gossamer.mesh.trust.policy import Need
+
+if TYPE_CHECKING:
+    from gossamer.mesh.core.node import CoreNode
+
+IDS_TOGETHER = 1024  # in one item of a stream
+
+
+class UniqueWrite(ControlRequest, frozen=True, dict=True, tag="table-unique-write"):
+    """Another write, one of whose tables has ``unique``. A member of 0.8 would ignore that field, but refuses this."""
+
+    for_clients = True
+    delays_stop = True
+    is_new = True
+
+    write: msgspec.Raw
+
+    @staticmethod
+    def around(write: TableWrite) -> TableWrite | UniqueWrite:
+        """Return the request to send for ``write``."""
+        if not any(target.unique for target in write.targets):
+            return write
+        return UniqueWrite(cast("msgspec.Raw", write))  # it is encoded in place, and arrives as its bytes
+
+    @cached_property
+    def _decoded(self) -> TableWrite:
+        write = requests.decode(bytes(self.write), ())
+        if not isinstance(write, TableWrite):
+            raise ValueError("the request is not valid: it must contain a write to a table")
+        return write
+
+    async def need(self, node: CoreNode) -> Need:
+        return await self._decoded.need(node)
+
+    async def answer(self, node: CoreNode) -> Any:
+        return await self._decoded.answer(node)
+
+
+class ListDuplicates(TableRead, ControlStream, frozen=True, tag="table-duplicates"):
+    """A stream: None, and then the number, the text and some ids of each group. A large one takes several."""
+
+    is_new = True
+
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+        yield None  # also if it begins again at another member
+        if self.table.after is None and not await has_space(node, self.table.space):
+            return
+        async with self.table.opened(node) as space:
+            groups = await space._duplicates(self.table.constraints)
+        for number, group in enumerate(groups):
+            for at in range(0, len(group.ids), IDS_TOGETHER):
+                yield [number, group.rule, group.ids[at : at + IDS_TOGETHER]]
