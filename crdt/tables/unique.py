@@ -7,7 +7,8 @@ whose values change is checked. Otherwise the duplicates from a merge could no l
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Mapping, Sequence
-from functools import partial
+from datetime import datetime, time
+from decimal import Decimal
 from typing import TYPE_CHECKING, TypeAlias
 
 from gossamer.crdt.core.errors import Duplicate, InvalidValue
@@ -18,11 +19,12 @@ from gossamer.crdt.tables.columns import StoredColumn, stored_columns
 from gossamer.crdt.tables.described_model import outlined
 from gossamer.crdt.tables.index import Index, index_of
 from gossamer.crdt.tables.listing import Row, unpack_record
-from gossamer.crdt.tables.model import PlainModel
+from gossamer.crdt.tables.model import Model, PlainModel
 from gossamer.crdt.tables.outlined_model import OutlinedModel
 from gossamer.crdt.tables.reading import ABSENT
 from gossamer.crdt.tables.shape import REGISTER
 from gossamer.crdt.tables.spelling import meaning
+from gossamer.crdt.typed.fields import pydantic_leaf
 
 if TYPE_CHECKING:
     from gossamer.crdt.tables.equal_rows import EqualRows
@@ -48,15 +50,20 @@ class Constraint:
         self.columns = [_comparable_column(model, name) for name in fields]
 
     def values_of(self, plain: Value) -> Values | None:
-        """Return the values of a stored record, or None if one of them is None, NaN, missing or invalid."""
+        """Return the values of a stored record, or None if one of them is None, NaN or missing."""
         if plain is ABSENT:
             return None
-        values = []
+        values: list[Hashable] = []
         for column in self.columns:
             try:
                 value = column.value(plain)
             except InvalidValue:
-                return None
+                # The class may still accept it, as with a serializer of its own.
+                stored = plain.get(column.field.key) if type(plain) is dict else None
+                if stored is None:
+                    return None
+                values.append(_Unfit(stored))
+                continue
             if type(value) is not str and column.cell(value) is None:
                 return None
             values.append(_Nested(value) if type(value) in (list, dict) else value)
@@ -86,8 +93,7 @@ class Constraint:
         return Duplicate(f"{shown} must be unique in the table {self.key!r}, but {problem}", self.key, self.fields, ids)
 
     def _cells_of(self, values: Values) -> tuple[Cell, ...]:
-        pairs = zip(self.columns, values, strict=True)
-        return tuple([column.cell(value.plain if type(value) is _Nested else value) for column, value in pairs])
+        return tuple(map(_cell_of, self.columns, values))
 
     def _search(self, doc: DocumentWriter, select: Callable[[EqualRows], Iterable[Row]]) -> Holders:
         from gossamer.crdt.tables.equal_rows import EqualRows  # it loads SQLite, which opening a table does not need
@@ -119,6 +125,10 @@ class _Nested:
 
     def __repr__(self) -> str:
         return repr(self.plain)
+
+
+class _Unfit(_Nested):
+    """A stored value that does not fit its column, and so has no cell."""
 
 
 class Claims:
@@ -181,6 +191,12 @@ class Claims:
             raise refusal
 
 
+def _cell_of(column: StoredColumn, value: Hashable) -> Cell:
+    if type(value) is _Unfit:
+        return None
+    return column.cell(value.plain if type(value) is _Nested else value)
+
+
 def constraints_of(key: str, model: PlainModel, unique: Unique) -> tuple[Constraint, ...]:
     """Read the argument ``unique``. Raises ``InvalidValue``."""
     if not isinstance(unique, Iterable):
@@ -194,7 +210,23 @@ def constraints_of(key: str, model: PlainModel, unique: Unique) -> tuple[Constra
     combinations = dict.fromkeys(map(_fields_of, entries))
     if len(combinations) > CONSTRAINTS_MAX:
         raise InvalidValue(f"unique may have at most {CONSTRAINTS_MAX} entries, got {len(combinations)}")
-    return tuple(map(partial(Constraint, key, outlined(model)), combinations)) if combinations else ()
+    constraints = tuple(Constraint(key, outlined(model), fields) for fields in combinations)
+    if isinstance(model, Model):
+        for constraint in constraints:
+            _require_one_spelling(model, constraint)
+    return constraints
+
+
+def _require_one_spelling(model: Model, constraint: Constraint) -> None:
+    """A column without a type has the texts of decimals and times, which can differ for equal values."""
+    for name, column in zip(constraint.fields, constraint.columns, strict=True):
+        model.check_field(name)
+        classes = [pydantic_leaf(form.annotation) or form.cls for form in model.forms[name].below()]
+        if not column.is_scalar and any(cls in (Decimal, datetime, time) for cls in classes):
+            raise InvalidValue(
+                f"the field {name!r} cannot be unique, since its decimals or times would be compared as texts: give it "
+                "one type, which may be optional"
+            )
 
 
 def _fields_of(entry: object) -> Fields:

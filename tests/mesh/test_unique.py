@@ -276,6 +276,26 @@ def test_values_compare_as_in_python(annotation, one, other, are_equal):
     assert ("other" not in boxes) == are_equal
 
 
+def test_a_value_that_only_its_class_can_read_is_compared_as_stored():
+    pydantic = pytest.importorskip("pydantic")
+    read = pydantic.BeforeValidator(lambda value: int(value, 16) if type(value) is str else value)
+    model = pydantic.create_model("Box", value=(Annotated[int, read, pydantic.PlainSerializer(hex)], ...))
+    boxes = Document("a").table("boxes", model, unique="value")
+    boxes.update({"a": model(value=17), "b": model(value=18)})
+    with pytest.raises(Duplicate):
+        boxes["c"] = model(value=17)
+
+
+@pytest.mark.parametrize("annotation", [list[int], tuple[int, int], Decimal | int])
+def test_a_field_that_its_column_cannot_compare_is_refused(annotation):
+    @dataclass
+    class Box:
+        value: annotation
+
+    with pytest.raises(InvalidValue, match="cannot be unique"):
+        Document("a").table("boxes", Box, unique="value")
+
+
 @pytest.mark.parametrize("wrong", ["emial", ("team", "seat"), [()], [("seat", "seat")], [1], True])
 def test_a_wrong_argument_is_refused(wrong):
     with pytest.raises(InvalidValue, match="unique"):
