@@ -211,7 +211,8 @@ class ShareTable(IndexRead, frozen=True, tag="table-share"):
                 return False
             await self.prepare(node, space)
             replica = space._watchable()
-            await replica.writer.gate.wait()
+            if replica.writer.gate.pending:
+                return True  # a read must not wait for the disk, so this node answers it
             epoch = replica.indexes.share(self.table.rows(space._doc).index(), self.unusable)
             return False if epoch is None else [replica.name, epoch]
 
