@@ -47,9 +47,10 @@ class Audit:
         return self._state.is_whole
 
     def misread(self, model: DescribedModel, fields: Collection[str]) -> Steps[list[str]]:
-        """The ids of the records in which the class refuses or converts one of these fields."""
+        """The ids of the records that the class refuses, or in which it converts one of these fields."""
         verdicts = yield from self.update(model)
-        return [id for id, names in verdicts.copy().items() if not names.isdisjoint(fields)]
+        # The verdict of a refusal has all audited fields.
+        return [id for id, names in verdicts.copy().items() if names == model.audited or not names.isdisjoint(fields)]
 
     def update(self, model: DescribedModel, limit: int | None = None) -> Steps[Verdicts]:
         """Check the records that have changed, and up to ``limit`` of those that it has never read."""

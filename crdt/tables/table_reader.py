@@ -211,9 +211,11 @@ class TableReader:
         found = yield Search("records", _NO_RECORDS, checked=checked)
         return _all_exceptions(known, found.doubtful)
 
-    def _known(self, audit: Audit, fields: Collection[str], written: Written) -> Steps[Written]:
-        """The exceptions that no search can know of."""
-        if self.described.audited.isdisjoint(fields):
+    def _known(
+        self, audit: Audit, fields: Collection[str], written: Written, checked: Collection[str] = ()
+    ) -> Steps[Written]:
+        """The exceptions that no search can know of. In the ``checked`` fields, only a refusal matters."""
+        if self.described.audited.isdisjoint((*fields, *checked)):
             return written
         ids = yield from audit.misread(self.described, fields)
         rows = (yield Fetch(ids)) if ids else ()
@@ -225,7 +227,7 @@ class TableReader:
         fields = query.fields if summed is None else (*query.fields, summed)
         known = written
         if self.described.audited:
-            known = yield from self._known(audit, (*fields, *checked), written)
+            known = yield from self._known(audit, fields, written, checked)
         found = yield self._in_columns(result, query, summed, checked, [*known])
         if not known and not found.doubtful:
             return _Answer(found, iter(()))
