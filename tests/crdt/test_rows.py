@@ -140,7 +140,7 @@ def history(seed):
 
 
 def stored(doc, model):
-    table = doc.table("t", model, index="at")
+    table = doc.table("t", model, index="at", strict=False)
     return doc.digest(), doc.value, doc.conflicts(), list(table.items()), [*map(table.changed, table)], table.invalid()
 
 
@@ -162,8 +162,9 @@ def test_rows_equal_single_writes(seed):
     for doc in (*docs, joined):
         assert in_blocks(doc, disk).maps == expected
         assert stored(doc, model) == stored(plain, model)
-        table = doc.table("t", model, index="at")
-        wanted = {id: table[id] for id in table if 2 <= table[id].at < 6 and table[id].till == "x"}
+        table = doc.table("t", model, index="at", strict=False)
+        fitting = table.keys() - table.invalid().keys()
+        wanted = {id: table[id] for id in fitting if 2 <= table[id].at < 6 and table[id].till == "x"}
         assert table.select({"at": Range(2, 6), "till": "x"}) == wanted
 
 

@@ -107,13 +107,16 @@ def test_wrong_uses_are_refused():
     assert not cards
 
 
-def test_a_record_that_does_not_fit_stops_no_query_and_can_be_repaired():
+def test_a_record_that_does_not_fit_is_reported_and_can_be_repaired():
     doc, cards = table_of("a")
     cards["good"] = Card("tea")
     assert len(cards) == 1
     doc.map("cards").map("bad").update(title=5, later="kept")
     doc.map("cards")["worse"] = 7
-    assert list(cards.where(colour=Colour.RED)) == ["good"]
+    assert len(cards) == 3
+    with pytest.raises(InvalidValue, match=r"cards\.worse: expected a record"):
+        cards.count({"colour": Colour.RED})
+    assert list(doc.table("cards", Card, strict=False).where(colour=Colour.RED)) == ["good"]
     assert list(cards.invalid()) == ["bad", "worse"]
     with pytest.raises(InvalidValue, match=r"cards\.bad\.title"):
         cards["bad"]

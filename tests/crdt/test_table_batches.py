@@ -99,7 +99,7 @@ def test_a_validator_runs_once_for_each_record_even_beside_an_invalid_one(librar
     assert checked == [0, 1, 2, *again]
 
     checked.clear()
-    assert len(table) == 3
+    assert [id for id, _ in table.items()] == ["0", "1", "3"]
     assert sorted(checked) == [0, 1, 2, *again, 3]
 
 
@@ -116,7 +116,7 @@ def test_so_does_the_hook_of_an_enum():
 
     doc = Document("a")
     doc.table("t", model_of("dataclasses", str)).update({id: model_of("dataclasses", str)(id) for id in "SX"})
-    assert len(doc.table("t", model_of("dataclasses", Size))) == 1
+    assert list(dict(doc.table("t", model_of("dataclasses", Size), strict=False).items())) == ["S"]
     assert sorted(asked) == ["S", "X"]
 
 

@@ -16,11 +16,9 @@ from hypothesis import strategies as st
 
 from gossamer import register_type
 from gossamer.crdt import Document, InvalidValue, Range
-from gossamer.crdt.tables.cells import HASHED, indexed_cells_of, key_of, scanned_cells_of
-from gossamer.crdt.tables.model import Model, model_of
+from gossamer.crdt.tables.cells import cell_of, is_exact
+from gossamer.crdt.tables.model import model_of
 from gossamer.crdt.tables.rows import Rows
-from gossamer.crdt.typed.converter import converter_of
-from gossamer.mesh.state.disk import index_definition
 from tests.crdt.test_table_merges import some
 
 EDGES = [10**400, 2**53 + 1, Decimal(2**53 + 1), Decimal(2**53) + Decimal("1.5"), 2.0**53, 2**63, 2**63 - 1, 2**63 + 1]
@@ -33,7 +31,9 @@ texts = st.text(st.sampled_from("\0 5.aBé\uffff\U0001f600"))
 zones = st.sampled_from([UTC, timezone(timedelta(hours=-7)), timezone(timedelta(minutes=330))])
 long_durations = st.integers(0, 3).map(lambda microseconds: timedelta(10**8, 0, microseconds))
 KINDS = [
-    (numbers, "INTEGER"), (numbers, "REAL"), (numbers, ""), (texts, "TEXT"), (st.binary(), ""), (st.dates(), "TEXT"),
+    (st.integers() | st.sampled_from([edge for edge in EDGES if type(edge) is int]), "INTEGER"),
+    (st.floats(allow_nan=False), "REAL"), (numbers.map(Decimal), "REAL"),
+    (texts, "TEXT"), (st.binary(), ""), (st.dates(), "TEXT"),
     (st.timedeltas() | long_durations, "REAL"), (st.uuids(), "TEXT"), (st.datetimes(), "TEXT"), (st.times(), "TEXT"),
     (st.datetimes(datetime(2, 1, 1), datetime(9998, 1, 1), timezones=zones), "TEXT"),
     (st.times(time(6), time(16), timezones=zones), "TEXT"),
@@ -43,15 +43,13 @@ KINDS = [
 @pytest.mark.parametrize(("kind", "affinity"), KINDS, ids=range(len(KINDS)))
 @some
 @given(data=st.data())
-def test_sqlite_compares_stored_keys_as_python_compares_the_values(kind, affinity, data):
-    values = data.draw(st.lists(kind, min_size=2, max_size=8))
-    cells, details, _ = data.draw(st.sampled_from([indexed_cells_of, scanned_cells_of]))(values, affinity)
+def test_sqlite_compares_exact_cells_as_python_compares_the_values(kind, affinity, data):
+    values = [it for it in data.draw(st.lists(kind, min_size=2, max_size=8)) if is_exact(it, cell_of(it))]
     with closing(sqlite3.connect(":memory:")) as database:
-        database.execute(f"CREATE TABLE t (cell {affinity}, detail)")
-        database.executemany("INSERT INTO t VALUES (?, ?)", zip(cells, details, strict=True))
+        database.execute(f"CREATE TABLE t (cell {affinity})")
+        database.executemany("INSERT INTO t VALUES (?)", zip(map(cell_of, values)))
         for other in values:
-            select = "SELECT (cell, detail) < (?, ?), (cell, detail) = (?, ?) FROM t ORDER BY rowid"
-            found = database.execute(select, 2 * key_of(other, affinity)).fetchall()
+            found = database.execute("SELECT cell < ?1, cell = ?1 FROM t ORDER BY rowid", [cell_of(other)]).fetchall()
             assert found == [(one < other, one == other) for one in values]
 
 
@@ -120,19 +118,17 @@ def test_an_index_changes_no_result_and_no_refusal(annotation, rng):
 @pytest.mark.parametrize("annotation", AWKWARD, ids=str)
 @some
 @given(rng=st.randoms(use_true_random=True))
-def test_the_kept_count_of_a_frequent_value_follows_writes(annotation, rng):
+def test_the_count_of_a_value_follows_writes(annotation, rng):
     model = MODELS[annotation]
     values = [value for value in AWKWARD[annotation] if value == value]
     values = rng.sample(values, min(3, len(values)))
     doc = Document("a")
     table = doc.table("t", model, index=("group", "value"))
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("gossamer.crdt.tables.mirror_table.FREQUENT_ROWS", 2)
-        for _ in range(6):
-            table.pop(rng.choice("abcdefgh"), None)
-            store_unchecked(doc, model, {id: model(rng.choice(values), 0) for id in rng.sample("abcdefgh", 3)})
-            stored = [record.value for record in table.values()]
-            assert [table.count({"value": value}) for value in values] == [*map(stored.count, values)]
+    for _ in range(6):
+        table.pop(rng.choice("abcdefgh"), None)
+        store_unchecked(doc, model, {id: model(rng.choice(values), 0) for id in rng.sample("abcdefgh", 3)})
+        stored = [record.value for record in table.values()]
+        assert [table.count({"value": value}) for value in values] == [*map(stored.count, values)]
 
 
 DAYS = [date(2029, 12, 31), date(2030, 1, 1), date(2030, 1, 12), date(2030, 2, 1), date(2030, 2, 2)]
@@ -163,21 +159,6 @@ def test_an_index_compares_a_registered_subclass_as_python_does(name):
         assert table.count({"value": wanted}) == 1
         later = [id for id in ordered if values[id] >= wanted]
         assert list(table.select({"value": Range(wanted, None)}, order="value", limit=3)) == later[:3]
-        assert key_of(wanted, "").kind != HASHED, "each start would build the index again"
-
-
-def test_the_stored_index_of_a_model_with_a_registered_type_is_never_reused():
-    day = type("Day", (date,), {})
-    register_type(day, date.toordinal, day.fromordinal)
-    classes = [make_dataclass("Item", [("value", annotation)]) for annotation in (date, day, day | None)]
-    for cls in classes:
-        cls.__module__ = __name__
-    models = [Model(converter_of(cls)) for cls in classes]
-    assert [index_definition.definition_of(model) == index_definition.definition_of(model) for model in models] == [
-        True,
-        False,
-        False,
-    ]
 
 
 @dataclass

@@ -6,9 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossamer.crdt import Document
-from gossamer.crdt.tables.index import STEP_RECORDS, index_of
-from gossamer.crdt.tables.model import model_of
+from gossamer.crdt import Document, InvalidValue
+from gossamer.crdt.tables.index import STEP_RECORDS
 from tests.crdt.models import send
 from tests.crdt.test_table_merges import some
 
@@ -22,10 +21,16 @@ def require_recomputed(doc, index):
     stored = doc.get("items")
     invalid = sorted(id for id, fields in stored.items() if type(fields["units"]) is not int)
     items = doc.table("items", Item, index=index)
-    # The totals come first: ``invalid()`` reads its records again, and so hides a repaired one that is still counted.
-    assert index_of(doc, "items", model_of(Item)).count_invalid(doc) == len(invalid)
-    assert len(items) == len(stored) - len(invalid)
+    assert len(items) == items.count() == len(stored)
     assert list(items.invalid()) == invalid
+    lenient = doc.table("items", Item, index=index, strict=False)
+    total = sum(fields["units"] for id, fields in stored.items() if id not in invalid)
+    assert lenient.sum("units") == total
+    if invalid:
+        with pytest.raises(InvalidValue, match="invalid"):
+            items.sum("units")
+    else:
+        assert items.sum("units") == total
 
 
 @some

@@ -12,7 +12,8 @@ import pytest
 
 from gossamer import Node
 from gossamer.crdt import Document
-from gossamer.crdt.tables.index import MODELS_MAX, mirror_of
+from gossamer.crdt.tables.index import mirror_of
+from gossamer.crdt.tables.index_models import MODELS_MAX
 from gossamer.crdt.tables.mirror_table import MirrorTable
 from tests.crdt.models import send
 
@@ -66,30 +67,29 @@ def test_keys_and_iterators_keep_the_ids_of_their_moment(seed):
     doc = Document("a")
     items = doc.table("items", Item)
     items.update({id: Item(0) for id in IDS[:12]})
-    valid = {*IDS[:12]}
+    present = {*IDS[:12]}
     views = []
     loops = []
     for _ in range(60):
         id = rng.choice(IDS)
         match rng.choice(ACTIONS):
             case "keys":
-                views.append((items.keys(), dict.fromkeys(sorted(valid)).keys()))
+                views.append((items.keys(), dict.fromkeys(sorted(present)).keys()))
             case "loop":
-                loops.append((iter(items), iter(sorted(valid))))
+                loops.append((iter(items), iter(sorted(present))))
             case "put":
                 items[id] = Item(1)
-                valid.add(id)
+                present.add(id)
             case "delete" if id in items:
                 del items[id]
-                valid.discard(id)
+                present.discard(id)
             case "damage" if id in items:
                 doc.map("items").map(id)["units"] = "many"
-                valid.discard(id)
             case "index":
                 len(doc.table("items", Item, index="units"))
-            case "models":  # which push out the index of ``Item``
-                for _ in range(MODELS_MAX):
-                    len(doc.table("items", make_dataclass("Item", [("units", int)])))
+            case "models":  # which push out the columns of ``Item``
+                for number in range(MODELS_MAX):
+                    len(doc.table("items", make_dataclass("Item", [("units", int, number)])))
             case "close" if mirror_of(doc):
                 mirror_of(doc).close(is_intact=True)
             case "fail" if mirror_of(doc):  # as on a full disk, SQLite undoes what was not committed
@@ -100,7 +100,7 @@ def test_keys_and_iterators_keep_the_ids_of_their_moment(seed):
                 send(doc, peer, by_snapshot=True)
                 peer.table("items", Item)[id] = Item(2)
                 send(peer, doc, by_snapshot=True)
-                valid.add(id)
+                present.add(id)
         if views:
             require_alike(rng, *rng.choice(views[-3:]))
         if loops:
@@ -111,7 +111,7 @@ def test_keys_and_iterators_keep_the_ids_of_their_moment(seed):
 def test_a_look_at_the_keys_of_a_node_reads_few_ids_and_outlasts_the_node(monkeypatch):
     limits = []
     ids = MirrorTable.ids
-    monkeypatch.setattr(MirrorTable, "ids", lambda *args, limit=None: limits.append(limit) or ids(*args, limit=limit))
+    monkeypatch.setattr(MirrorTable, "ids", lambda table, limit=-1: limits.append(limit) or ids(table, limit))
     with Node(listen="127.0.0.1:0", discovery=False) as node:
         items = node.table("items", Item)
         items.update({f"{number:03}": Item(number) for number in range(500)})
@@ -120,7 +120,7 @@ def test_a_look_at_the_keys_of_a_node_reads_few_ids_and_outlasts_the_node(monkey
             items[f"{number}"] = Item(number)
             assert len(items.keys()) == number + 1
             assert next(iter(items)) == "000"
-        assert None not in limits
+        assert -1 not in limits
         kept = items.keys()
         items.clear()
     assert len([*kept]) == 505

@@ -16,6 +16,13 @@ from tests.crdt.models import Colour, send
 from tests.crdt.queries import VALUES, Query, Sale, some_fields
 from tests.crdt.test_table_merges import some
 
+ANY = Range(None, None)
+
+
+@dataclass
+class SaleOfAnyPayment(Sale):
+    paid: str = "cash"
+
 
 @some
 @given(st.randoms(use_true_random=True))
@@ -41,14 +48,25 @@ def test_queries_follow_writes_merges_and_rollbacks(rng):
             case "roll back":
                 with pytest.raises(ZeroDivisionError), doc.transaction():
                     table[id] = Sale(**some_fields(rng))
-                    Query.drawn(rng).answered(table)
+                    Query.drawn(rng).answered(doc.table("t", Sale, strict=False))
                     raise ZeroDivisionError
         stored = doc.get("t")
-        fitting = [id for id in ids if id in table and stored[id]["paid"] != "voucher"]
-        records = {id: table[id] for id in fitting}
+        unfit = {id for id in ids if id in table and stored[id]["paid"] == "voucher"}
+        as_text = doc.table("t", SaleOfAnyPayment)
+        records = {id: Sale(**vars(as_text[id])) for id in ids if id in table}
+        fitting = {id: sale for id, sale in records.items() if id not in unfit}
+        nulled = records | {id: replace(records[id], paid=None) for id in unfit}
+        lenient = doc.table("t", Sale, index=indexes[at], strict=False)
         for _ in range(3):
             query = Query.drawn(rng)
-            assert query.answered(table) == query.expected(records), query
+            selected, count, total = query.expected(nulled)
+            assert query.answered(lenient) == (query.expected(fitting)[0], count, total), query
+            reads_unfit = unfit and (query.where.get("paid", ANY) != ANY or query.order in ("paid", "-paid"))
+            if reads_unfit or unfit.intersection(dict(selected)):
+                with pytest.raises(InvalidValue, match=r"t\.\d+\.paid: .*invalid\(\).*strict=False"):
+                    table.select(query.where, **query.options)
+            else:
+                assert query.answered(table) == (selected, count, total), query
 
 
 def test_an_indexed_query_decodes_only_its_result():
@@ -63,7 +81,7 @@ def test_an_indexed_query_decodes_only_its_result():
     decoded = []
     readings = Document("a").table("t", Reading, index=("sensor", "at"))
     readings.update({f"r{at}": Reading("ab"[at % 2], at) for at in range(200)})
-    len(readings)
+    readings.count({"at": 0})  # the class has code, so it checks each record once
     decoded.clear()
     assert list(readings.select({"sensor": "a"}, order="-at", limit=2)) == ["r198", "r196"]
     assert readings.count({"sensor": "b", "at": Range(10, 20)}) == 5
@@ -114,25 +132,43 @@ def test_limits_are_read_as_their_field_and_an_empty_sum_has_its_type():
     assert sales.count({"price": Range(0.1, 1), "day": Range("2026-05-01", None), "units": Range(1.5, 2.5)}) == 1
 
 
-def test_a_record_that_does_not_fit_is_logged_once_for_each_cause_or_raises(caplog):
+def with_unfit_sales():
     doc = Document("a")
-    sales = doc.table("sales", Sale)
-    sales.update({id: Sale(**some_fields(Random(1))) for id in "abcd"})
+    doc.table("sales", Sale).update({id: Sale(**some_fields(Random(1)) | {"units": 2}) for id in "abcd"})
     for id, field, value in (("a", "paid", "voucher"), ("b", "paid", "voucher"), ("c", "day", "31.12.")):
         doc.map("sales").map(id)[field] = value
-    with caplog.at_level(logging.WARNING, "gossamer"):
-        assert [sales.count(), len(doc.table("sales", Sale)), len(sales.select())] == [1, 1, 1]
-    assert ["voucher" in text for text in caplog.messages] == [True, False]
+    return doc
 
-    strict = doc.table("sales", Sale, strict=True)
-    for query in (len, list, lambda it: it.select(limit=1), lambda it: it.count(), lambda it: it.sum("units")):
-        with pytest.raises(InvalidValue, match=r"sales\.a\.paid: "):
-            query(strict)
-    assert (list(strict.invalid()), strict["d"]) == (["a", "b", "c"], sales["d"])
+
+@pytest.mark.parametrize("strict", [None, True, False])
+def test_a_record_that_does_not_fit_counts_and_stops_only_the_queries_that_read_its_fault(strict):
+    sales = with_unfit_sales().table("sales", Sale, strict=strict)
+    assert (len(sales), sales.count(), sales.sum("units"), list(sales)) == (4, 4, 8, [*"abcd"])
+    assert list(sales.invalid()) == [*"abc"]
+    assert sales.select(order="-id", limit=1) == {"d": sales["d"]}
+    queries = [sales.select, lambda: dict(sales.items()), lambda: sales.count({"paid": sales["d"].paid})]
+    if strict is False:
+        assert [query() for query in queries] == [{"d": sales["d"]}, {"d": sales["d"]}, 2]
+        return
+    for query in queries:
+        with pytest.raises(InvalidValue, match=r"sales\.a\.paid: .*invalid\(\).*strict=False"):
+            query()
+
+
+def test_a_record_that_fill_skips_is_logged_once_for_each_cause(caplog):
+    @dataclass
+    class TaxedSale(Sale):
+        tax: int = 0
+
+    doc = with_unfit_sales()
+    sales = doc.table("sales", TaxedSale)
+    with caplog.at_level(logging.WARNING, "gossamer"):
+        assert [sales.fill("tax", lambda _: 7) for _ in range(2)] == [1, 0]
+    assert sorted("voucher" in text for text in caplog.messages) == [False, True]
 
     for number in range(2 * CAUSES_MAX):
         doc.map("sales").map("a")["paid"] = str(number)
-        sales.count()
+        sales.fill("tax", lambda _: 7)
     assert len(caplog.messages) == CAUSES_MAX
 
 

@@ -13,7 +13,7 @@ from random import Random
 import pytest
 
 from gossamer import Client, Closed, InvalidValue, MeshUnreachable, Node, NodeConfig, SpaceNotReady, StateConfig
-from gossamer.crdt.tables import statement as statement_module
+from gossamer.crdt.tables import statement_run
 from gossamer.mesh.control import sql_requests
 from gossamer.mesh.control.client.connection import TRIES_MAX
 from gossamer.mesh.control.session import Channel
@@ -133,7 +133,7 @@ def test_errors_name_their_cause(world):
     assert "unknown" not in node.spaces()
 
 
-def test_a_statement_sees_stored_values_and_warns_once_where_they_may_differ(world, caplog):
+def test_a_statement_sees_the_values_of_the_class_and_reports_unfit_ones(world, caplog):
     @dataclasses.dataclass
     class Shouted(Product):
         note: str = "none"
@@ -144,18 +144,16 @@ def test_a_statement_sees_stored_values_and_warns_once_where_they_may_differ(wor
     shop = Shop(world)
     client = shop.host.node
     shop.run(shop.products.update({"x": Product("tea"), "y": Product("milk")}))
+    client.table("products", Shouted, strict=False)
+    shop.members[0].node.map("products").map("y")["size"] = "huge"
     with caplog.at_level(logging.WARNING, "gossamer"):
-        shop.run(client.sql(STOCK))
-        assert not caplog.messages
-        client.table("products", Shouted, strict=False)
-        shop.members[0].node.map("products").map("y")["size"] = "huge"
-        for _ in range(2):
-            assert shop.run(client.sql("SELECT title, note FROM products")) == [{"title": "tea", "note": "none"}]
-    stored, left_out = (text for text in caplog.messages if text.startswith("SQL"))
-    assert "stored values of the table 'products'" in stored and "leaves out 1 of" in left_out
-    client.table("products", Product, strict=True)
+        rows = shop.run(client.sql("SELECT title, size, note FROM products ORDER BY _id"))
+    assert rows == [{"title": "TEA", "size": "small", "note": "none"}, {"title": "milk", "size": None, "note": "none"}]
+    assert not caplog.messages
+    client.table("products", Product)
+    assert shop.run(client.sql(STOCK)) == [{"n": 0}]
     with pytest.raises(InvalidValue, match=r"products\.y\.size"):
-        shop.run(client.sql(STOCK))
+        shop.run(client.sql("SELECT size FROM products"))
 
 
 def test_another_member_does_not_answer_without_the_latest_write(world):
@@ -263,7 +261,7 @@ def test_a_live_query_that_has_ended_is_freed_in_its_member(world, end):
 @pytest.mark.parametrize("end", ["cancelled", "disconnected"])
 async def test_a_statement_is_interrupted_when_its_caller_leaves(end, monkeypatch):
     has_begun, has_ended = threading.Event(), threading.Event()
-    run = statement_module.run
+    run = statement_run.run
 
     def noting(*arguments):
         has_begun.set()
@@ -272,7 +270,7 @@ async def test_a_statement_is_interrupted_when_its_caller_leaves(end, monkeypatc
         finally:
             has_ended.set()
 
-    monkeypatch.setattr(statement_module, "run", noting)
+    monkeypatch.setattr(statement_run, "run", noting)
     config = NodeConfig(state=StateConfig(sql_timeout_s=10 * NEVER_S))
     async with Node(listen="127.0.0.1:0", discovery=False, config=config) as node, Client(node.addresses) as client:
         running = asyncio.create_task(client.sql(ENDLESS))

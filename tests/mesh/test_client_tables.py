@@ -3,7 +3,6 @@
 import asyncio
 import dataclasses
 import gc
-import logging
 from copy import deepcopy
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
@@ -17,6 +16,7 @@ import pytest
 
 from gossamer import AnswerLost, Client, Counter, InvalidValue, Node, SpaceNotReady, TypeClash
 from gossamer.crdt import Document
+from gossamer.crdt.tables.columns import UNFIT, stored_columns
 from gossamer.crdt.tables.model import model_of
 from gossamer.crdt.tables.outline import outline_of
 from gossamer.crdt.tables.outlined_model import outlined_model
@@ -112,12 +112,14 @@ def test_queries_equal_those_in_plain_python_also_beside_records_that_do_not_fit
                         del stored["paid"]
                     case "text":
                         stored["weight"] = "2.0"  # which pydantic accepts
-            local = node.table("sales", model)
+            local = node.table("sales", model, strict=False)
             records = {id: local[id] for id in ids if id in local and id not in local.invalid()}
             assert shop.run(remote.invalid()) == local.invalid()
             for _ in range(15):
                 query = Query.drawn(rng)
-                assert query.answered(remote, shop.run) == query.expected(records), query
+                answer = query.answered(remote, shop.run)
+                assert answer[0] == query.expected(records)[0], query
+                assert answer == query.answered(local), query  # the count and the sum include invalid records
 
 
 def written_alike(shop, local, remote, write):
@@ -177,7 +179,7 @@ def test_writes_equal_those_of_a_table_that_has_the_model(seed):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_an_outline_reads_many_records_as_it_reads_each(seed):
+def test_a_column_reads_many_records_as_it_reads_each(seed):
     rng = Random(seed)
     fields = [
         ("at", datetime | None),
@@ -193,12 +195,14 @@ def test_an_outline_reads_many_records_as_it_reads_each(seed):
     for _ in range(300):
         plain = fitting | {rng.choice([*fitting, "other"]): rng.choice([None, True, -1, 2, 0.5, "m", "1", b"1", [1]])}
         plain.pop(rng.choice([*fitting, *"abcdef"]), None)
-        try:
-            expected = [model.record(fitting), model.record(plain)]
-        except InvalidValue:
-            expected = None
-        assert repr(model.records([fitting, plain])) == repr(expected), plain
-        outcomes.add(expected is None)
+        for column in stored_columns(model).values():
+            try:
+                expected = column.cell(column.value(plain)), False
+            except InvalidValue:
+                expected = None, True
+            cells, marks = column.cells([fitting, plain])
+            assert repr((cells[1], marks.get(1) == UNFIT)) == repr(expected), plain
+            outcomes.add(expected[1])
     assert outcomes == {True, False}
 
 
@@ -220,10 +224,12 @@ def test_a_query_fetches_only_the_records_that_lack_one_of_its_fields(world):
         fetched.clear()
         return [*shop.run(noted.select(*where, **options))], len(fetched)
 
+    assert select({"stock": 7}) == (["7"], 21)  # the class has code, so it checks each record once
     assert select({"stock": 7}) == (["7"], 1)
     assert select({"note": "p7"}) == (["7"], 20)
     assert select(order="-note", limit=2) == (["9", "8"], 20)
     assert shop.run(noted.fill("note", lambda product: product.note)) == 20
+    assert select({"note": "p7"}) == (["7"], 21)  # and again after each change
     assert select({"note": "p7"}) == (["7"], 1)
     assert select(order="-note", limit=2) == (["9", "8"], 2)
 
@@ -271,7 +277,7 @@ def test_a_fill_stores_what_is_missing_and_loses_to_a_concurrent_correction(worl
     monkeypatch.setattr("gossamer.mesh.control.client.table.READ_TOGETHER", 2)
     shop = Shop(world, 2)
     first, second = shop.members
-    labelled = shop.host.node.table("products", Labelled)
+    labelled = shop.host.node.table("products", Labelled, strict=False)
     shop.run(shop.products.update({id: Product(id) for id in "abcde"}))
     shop.run(labelled.put("f", Labelled("f", label="own")))
     first.node.map("products").map("e")["size"] = "huge"
@@ -335,7 +341,7 @@ def test_a_member_compares_the_dates_of_pydantic():
     assert [field.type.kind for field in outline_of(model_of(model)).type.fields] == ["datetime", "date"]
 
 
-def test_errors_are_those_of_a_table(world, caplog):
+def test_errors_are_those_of_a_table(world):
     shop = Shop(world)
     products = shop.products
     node = shop.members[0].node
@@ -356,10 +362,8 @@ def test_errors_are_those_of_a_table(world, caplog):
     written = shop.run(products.changed(id))["stock"]
     assert written.member == shop.members[0].name and isinstance(written.time, datetime)
     node.map("products").map(id)["size"] = "huge"
-    with caplog.at_level(logging.WARNING, "gossamer"):
-        assert [shop.run(shop.host.node.table("products", Product).count()) for _ in range(2)] == [0, 0]
-    assert len([text for text in caplog.messages if "huge" in text]) == 1
-    for call in (products.get(id), shop.host.node.table("products", Product, strict=True).count()):
+    assert shop.run(products.count()) == 1
+    for call in (products.get(id), products.select(), products.count({"size": "small"})):
         with pytest.raises(InvalidValue, match=f"products.{id}.size"):
             shop.run(call)
 

@@ -7,8 +7,7 @@ import pytest
 
 from gossamer import Client, ControlSocket, InvalidValue, Node
 from gossamer.crdt import Document
-from gossamer.crdt.tables import change_log
-from gossamer.mesh.control.client import table_audit
+from gossamer.crdt.tables import audit, mirror_table
 
 ADVICE = r"`invalid\(\)`.*`strict=False`"
 
@@ -41,10 +40,11 @@ def client(node, tmp_path):
 
 @pytest.mark.parametrize("seed", range(2))
 def test_queries_agree_with_the_model_or_raise(node, client, seed, monkeypatch):
-    monkeypatch.setattr(change_log, "IDS_MAX", 4)
+    monkeypatch.setattr(mirror_table, "LOGGED_MAX", 4)
     rng = Random(seed)
     old = node.table("users", OldUser)
     stored = {}
+    by_email = "SELECT _id FROM users WHERE email = 'x' ORDER BY _id"
     for _ in range(25):
         for id in rng.sample("abcde", rng.choice([1, 1, 5])):
             if rng.random() < 0.2:
@@ -56,12 +56,14 @@ def test_queries_agree_with_the_model_or_raise(node, client, seed, monkeypatch):
         xs = [id for id in emails if emails[id] == "x"]
         for place in (node, client):
             users = place.table("users", User, index="email")
+            assert len(users) == len(stored)
             queries = [
                 (lambda users=users: [*users.where(email="x")], xs),
                 (lambda users=users: users.count({"email": "x"}), len(xs)),
                 (lambda users=users: users.sum("age", {"email": "x"}), sum(stored[id].age for id in xs)),
                 (lambda users=users: [*users.select(order="email", limit=2)], sorted(emails, key=emails.get)[:2]),
                 (lambda place=place: len(place.sql("SELECT age FROM users")), len(stored)),
+                (lambda place=place: [row["_id"] for row in place.sql(by_email)], xs),
             ]
             for query, expected in queries:
                 if is_refused:
@@ -69,26 +71,20 @@ def test_queries_agree_with_the_model_or_raise(node, client, seed, monkeypatch):
                         query()
                 else:
                     assert query() == expected
-            by_email = "SELECT _id FROM users WHERE email = 'x' ORDER BY _id"
-            if is_refused or (place is client and any(user.email.isupper() for user in stored.values())):
-                with pytest.raises(InvalidValue, match=ADVICE):
-                    place.sql(by_email)
-            else:
-                assert [row["_id"] for row in place.sql(by_email)] == xs
 
 
-def test_a_table_that_is_not_strict_leaves_refused_records_out(node, client):
+def test_a_table_that_is_not_strict_counts_refused_records_but_does_not_return_them(node, client):
     node.table("users", OldUser).update({"a": OldUser("x", 1), "b": OldUser("x", -1)})
     for place in (node, client):
         assert [*place.table("users", User).invalid()] == ["b"]
-        assert place.table("users", User, strict=False).count() == 1
+        users = place.table("users", User, strict=False)
+        assert ([*users.select()], users.count(), users.count({"email": "x"})) == (["a"], 2, 1)
 
 
-def test_a_join_on_a_converted_field_raises(node, client):
-    node.table("users", OldUser)["a"] = OldUser("X", 1)
+def test_a_join_on_a_converted_field_uses_its_converted_values(node, client):
+    node.table("users", OldUser).update({"a": OldUser("X", 1), "b": OldUser("x", 1)})
     client.table("users", User)
-    with pytest.raises(InvalidValue, match=ADVICE):
-        client.sql("SELECT count(*) FROM users AS one JOIN users AS other USING (email)")
+    assert client.sql("SELECT count(*) AS n FROM users AS one JOIN users AS other USING (email)") == [{"n": 4}]
 
 
 def test_a_client_checks_only_the_records_that_have_changed(node, client, monkeypatch):
@@ -96,7 +92,7 @@ def test_a_client_checks_only_the_records_that_have_changed(node, client, monkey
     users.update({str(age): User("x", age) for age in range(50)})
     assert client.table("users", User).count({"age": 1}) == 1
     checked = []
-    monkeypatch.setattr(table_audit, "_converted_fields", lambda _, plain: checked.append(plain) or set())
+    monkeypatch.setattr(audit, "_disagreements", lambda _, plain: checked.append(plain) or frozenset())
     users["new"] = User("y", 1)
     assert [client.table("users", User).count({"age": 1}) for _ in range(2)] == [2, 2]
     assert checked == [{"email": "y", "age": 1}]

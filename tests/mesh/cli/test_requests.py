@@ -37,6 +37,7 @@ ALLOWED = {
         task-resolve task-watch* client-plan* client-submit client-read*
         client-load* client-note* client-command* export table-export
         table-get* table-changed* table-select* table-watch table-put table-add table-delete table-save table-revert
+        table-scan* table-share*
         table-batch table-get-many* table-expire table-lacking* table-fill table-clear table-defaults
         table-scan* table-share* table-unique-write table-duplicates*
         trash-delete trash-revert trash-batch trash-list* trash-undelete trash-empty

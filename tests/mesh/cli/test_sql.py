@@ -97,12 +97,14 @@ async def test_a_model_can_be_given_and_is_remembered(capsys: Capture) -> None:
         node.space("shop").map("sales").update({"1": {"item": "tea", "cents": 1}, "2": {"item": 7}})
         words = "sql", "SELECT * FROM sales", "--space", "shop", "--json"
         assert await gossamer(*words) == 1
-        capsys.readouterr()
+        assert await gossamer(*words, "--model", f"sales={__name__}:Item") == 1
+        assert "sales.2.item" in capsys.readouterr().err
+        del node.space("shop").map("sales")["2"]
         for model in (("--model", f"sales={__name__}:Item"), ()):
             assert await gossamer(*words, *model) == 0
             out, err = capsys.readouterr()
             assert json.loads(out) == [{"_id": "1", "item": "tea"}]
-            assert "stored values of the table 'sales'" in err and "leaves out 1 of the records" in err
+            assert "stored values of the table 'sales'" in err
 
 
 async def test_the_models_of_an_import_and_of_unread_tables_are_remembered(capsys: Capture) -> None:

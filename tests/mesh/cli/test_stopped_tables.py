@@ -48,7 +48,7 @@ async def test_a_stopped_node_and_its_restored_copy_answer_like_the_running_node
         node.table("items", Item)["1"] = Item("tea")
         node.table("unused", Sale)
         running = await answers("data")
-    assert running[0] == (0, f'[{{"n": {count - 1}, "total": {sum(range(count))}}}]\n')
+    assert running[0] == (0, f'[{{"n": {count}, "total": {sum(range(count))}}}]\n')
     create_backup("night.backup", "data")
     restore_backup("night.backup", "copy")
     for directory in ("data", "copy"):
@@ -56,8 +56,9 @@ async def test_a_stopped_node_and_its_restored_copy_answer_like_the_running_node
         assert await answers(directory) == running
         assert files_in(directory) == before
     assert await gossamer("sql", "SELECT count(*) FROM sales, items") == 0
-    warnings = capsys.readouterr().err
-    assert "leaves out 1 of the records" in warnings and "stored values of the table 'items'" in warnings
+    assert "stored values of the table 'items'" in capsys.readouterr().err
+    assert await gossamer("sql", "SELECT item FROM sales") == 1
+    assert "sales.unfit.item" in capsys.readouterr().err
 
 
 async def test_an_app_that_has_written_nothing_has_empty_tables(capsys: Capture) -> None:

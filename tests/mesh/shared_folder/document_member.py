@@ -18,7 +18,7 @@ from gossamer.mesh.control.session import pack, unpack
 from gossamer.mesh.core.blocking import Blocking, blocking_class
 
 
-def client_table(doc, key, model, *, index=(), strict=False, trash=None):
+def client_table(doc, key, model, *, index=(), strict=None, trash=None):
     """A replacement for ``Document.table``."""
     member = DocumentMember(doc)
     table = ClientTable(lambda: member, TableMemory(), "main", key, model, index, strict, trash)
@@ -51,11 +51,13 @@ class DocumentMember:
     attempt = Connection.attempt
     write_id = Connection.write_id
     keeps_receipts = False
-    watches_begun = flush = _indexed = nothing
+    watches_begun = flush = session = _indexed = nothing
 
     def __init__(self, doc):
         self._doc = doc
         self.transaction = doc.transaction
+        # A real member has a new prefix for each run. Here, a client's table never outlasts its document.
+        self._indexes = SimpleNamespace(publish=lambda: None, sharing=SimpleNamespace(log_prefix=b"log"))
         spaces = SimpleNamespace(receipts=None)
         self._node = SimpleNamespace(
             _has_space=lambda name: True,
@@ -68,10 +70,16 @@ class DocumentMember:
     async def _ready_once(self, is_resumed):
         pass
 
+    def directory_of(self, session):
+        return None
+
+    def _table_models(self):
+        return {}
+
     def _name_of(self, actor):
         return actor
 
-    def _remember_model(self, key, model, index):
+    def _remember_model(self, *arguments):
         pass
 
     def _client_write(self):

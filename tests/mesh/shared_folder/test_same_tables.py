@@ -25,7 +25,6 @@ DIFFERENCES = {
     "what an `edit` excludes": None,
     "a key that holds another type": "wrong_uses_are_refused",
     "an integer beyond 64 bits, a lone surrogate": r"names_its_field.*(1180591|ud800)",
-    "records that do not fit the model": "logged_once_for_each_cause|decodes_only_its_result",
     "a validator that reads a table": None,
     "a `watch`": None,
 }
@@ -92,14 +91,16 @@ def test_a_validator_that_reads_a_table_gets_a_clear_error(client):
 
     @dataclass
     class Link:
-        to: str
+        to: str | None
 
         def __post_init__(self):
-            assert self.to in notes
+            assert self.to is None or self.to in notes
 
     notes["a"] = Note("tea")
+    link = Link(None)
+    link.to = "a"  # so the validator is the first to read the table, for which it needs the node
     with pytest.raises(InvalidValue, match="validator"):
-        client.table("links", Link).add(Link("a"))
+        client.table("links", Link).add(link)
 
 
 def test_the_last_assignment_of_a_batch_holds_in_a_record_of_an_earlier_model(client):

@@ -3,6 +3,7 @@
 import asyncio
 import enum
 import shutil
+from contextlib import suppress
 from dataclasses import dataclass, field, make_dataclass
 from random import Random
 from typing import Literal
@@ -11,17 +12,13 @@ import msgspec
 import pydantic
 import pytest
 
-from gossamer import Range
+from gossamer import InvalidValue, Range
 from gossamer.crdt import Document
-from gossamer.crdt.tables import index as indexes
 from gossamer.crdt.tables.index import mirror_of
-from gossamer.crdt.tables.mirror_table import MirrorTable
-from gossamer.crdt.tables.model import model_of
-from gossamer.crdt.tables.outline import outline_of
-from gossamer.crdt.tables.outlined_model import outlined_model
-from gossamer.crdt.tables.signature import signature_of
-from tests.mesh.state.test_large_tables import SEEDS, Sale, node_in, settled, some_sales, state_of
+from tests.mesh.state.test_large_tables import SEEDS, Sale, node_in, read_ids, settled, some_sales, state_of
 from tests.mesh.state.test_sql_properties import copy_at_rest
+
+__all__ = ["read_ids"]
 
 pytestmark = pytest.mark.usefixtures("small_blocks")
 
@@ -63,22 +60,24 @@ class Versions:
             del table[id], self.stored[id]
 
     def expected(self):
-        records = {
-            id: {name: stored.get(name, default) for name, (_, default) in self.fields.items()}
-            for id, stored in sorted(self.stored.items())
-        }
-        fits = {id for id, it in records.items() if all(type(it[name]) is self.fields[name][0] for name in it)}
-        return {id: record for id, record in records.items() if id in fits}
+        """The fields of each record, with None for those that do not fit."""
+        records = {}
+        for id, stored in sorted(self.stored.items()):
+            values = {name: stored.get(name, default) for name, (_, default) in self.fields.items()}
+            records[id] = {name: it if type(it) is self.fields[name][0] else None for name, it in values.items()}
+        return records
 
     async def check(self, node, table):
         expected = self.expected()
+        fitting = {id: record for id, record in expected.items() if None not in record.values()}
         assert [*table] == [*expected]
-        assert table.invalid().keys() == self.stored.keys() - expected.keys()
+        assert table.invalid().keys() == expected.keys() - fitting.keys()
         for name in self.rng.sample([*self.fields], 2):
             value = self.rng.choice(VALUES[self.fields[name][0]])
-            assert [*table.select({name: value})] == [id for id, it in expected.items() if it[name] == value]
-            assert table.count({name: Range(value, None)}) == sum(it[name] >= value for it in expected.values())
-            assert [*table.select(order=name, limit=7)] == sorted(expected, key=lambda id: expected[id][name])[:7]
+            present = [it[name] for it in expected.values() if it[name] is not None]
+            assert [*table.select({name: value})] == [id for id, it in fitting.items() if it[name] == value]
+            assert table.count({name: Range(value, None)}) == sum(it >= value for it in present)
+            assert [*table.select(order=name, limit=7)] == sorted(fitting, key=lambda id: fitting[id][name])[:7]
         if self.rng.random() < 0.3:
             rows = await node.sql("SELECT * FROM sales ORDER BY _id")
             assert rows == [{"_id": id, **record} for id, record in expected.items()]
@@ -94,8 +93,9 @@ async def test_queries_follow_new_fields_and_indexes_through_stops_and_kills(tmp
         model = versions.next_model()
         async with node_in(data) as node:
             for _ in range(3):
-                table = node.table("sales", model, index=rng.sample([*versions.fields], rng.choice([0, 0, 1, 2])))
-                (index, *_) = reversed(state_of(node.space()).doc.stale.indexes["sales"].values())
+                indexed = rng.sample([*versions.fields], rng.choice([0, 0, 1, 2]))
+                table = node.table("sales", model, index=indexed, strict=False)
+                index = state_of(node.space()).doc.stale.indexes["sales"]
                 for _ in range(rng.choice([0, 2, 12])):  # so that writes and the stop meet unfinished work
                     index.step(state_of(node.space()).doc)
                 versions.write(node, table, model)
@@ -111,17 +111,8 @@ async def test_queries_follow_new_fields_and_indexes_through_stops_and_kills(tmp
             killed.rename(data / "indexes")
 
 
-@pytest.fixture
-def read_ids(monkeypatch):
-    """The ids whose whole rows an index has made."""
-    ids = []
-    replace = MirrorTable.replace
-    monkeypatch.setattr(MirrorTable, "replace", lambda *args: ids.extend(args[1]) or replace(*args))
-    return ids
-
-
 @pytest.mark.parametrize("name", ["Sale", "Renamed"])
-async def test_a_new_field_and_a_new_index_make_few_rows_again(tmp_path, read_ids, name):
+async def test_a_new_field_and_a_new_index_read_few_records_again(tmp_path, read_ids, name):
     async with node_in(tmp_path) as node:
         node.table("sales", Sale, index="till").update(some_sales(range(700)))
         node.map("sales").map("s7")["channel"] = 1
@@ -131,15 +122,16 @@ async def test_a_new_field_and_a_new_index_make_few_rows_again(tmp_path, read_id
     model.__module__ = Sale.__module__
     read_ids.clear()
     async with node_in(tmp_path) as node:
-        sales = node.table("sales", model, index=("till", "cents"))
-        assert sales.count({"cents": 0}) == 99
-        assert await node.sql("SELECT channel, count(*) AS n FROM sales GROUP BY 1") == [{"channel": "shop", "n": 699}]
+        sales = node.table("sales", model, index=("till", "cents"), strict=False)
+        assert sales.count({"cents": 0}) == 100
+        rows = await node.sql("SELECT channel, count(*) AS n FROM sales GROUP BY 1")
+        assert rows == [{"channel": None, "n": 1}, {"channel": "shop", "n": 699}]
         assert mirror_of(state_of(node.space()).doc).is_in_file
-    assert "s7" in read_ids and len(read_ids) < 100
+    assert len(read_ids) <= 32  # those that are in no block
 
 
 @pytest.mark.parametrize("is_stored", [True, False])
-async def test_rows_outlast_a_restart_unless_a_factory_has_made_their_keys(tmp_path, read_ids, is_stored):
+async def test_rows_outlast_a_restart_and_hold_no_value_of_a_factory(tmp_path, read_ids, is_stored):
     rate = 7
     model = make_dataclass("Taxed", [("tax", int, field(default_factory=lambda: rate))], bases=(Sale,))
     async with node_in(tmp_path) as node:
@@ -153,7 +145,7 @@ async def test_rows_outlast_a_restart_unless_a_factory_has_made_their_keys(tmp_p
     read_ids.clear()
     async with node_in(tmp_path) as node:
         assert [*node.table("sales", model, index="tax").select({"tax": 9})] == ([] if is_stored else ["older"])
-    assert (len(read_ids) < 100) == is_stored
+    assert len(read_ids) < 100
 
 
 async def test_a_model_begins_with_the_rows_of_one_that_is_in_use(tmp_path, read_ids):
@@ -170,10 +162,7 @@ async def test_a_model_begins_with_the_rows_of_one_that_is_in_use(tmp_path, read
     assert len(read_ids) < 100
 
 
-async def test_a_load_is_not_read_back_unless_a_record_has_changed_since(tmp_path, monkeypatch):
-    read = []
-    plain_records = indexes.plain_records
-    monkeypatch.setattr(indexes, "plain_records", lambda *args: read.extend(args[2]) or plain_records(*args))
+async def test_a_load_is_not_read_back_unless_a_record_has_changed_since(tmp_path, read_ids):
     async with node_in(tmp_path) as node:
         sales = node.table("sales", Sale, index="cents")
         sales.update(some_sales(range(300)))
@@ -181,7 +170,7 @@ async def test_a_load_is_not_read_back_unless_a_record_has_changed_since(tmp_pat
         del sales["s6"]
         assert [*sales.select({"cents": 99})] == ["s5"]
         assert len(sales) == 299
-    assert "s5" in read and len(read) < 30
+    assert "s5" in read_ids and len(read_ids) < 30
 
 
 class Colour(enum.Enum):
@@ -204,6 +193,10 @@ class Checked:
         assert self.size
 
 
+def one_in_size(record, name):
+    return 1 if name == "size" else object.__getattribute__(record, name)
+
+
 def dataclass_of(*fields, **namespace):
     return make_dataclass("Item", fields, namespace=namespace)
 
@@ -216,22 +209,26 @@ def dataclass_of(*fields, **namespace):
         (dataclass_of(("size", int)), dataclass_of(("size", int), ("weight", int))),
         (dataclass_of(("size", int), ("weight", int, 0)), dataclass_of(("size", int))),
         (dataclass_of(("size", Literal["red"])), dataclass_of(("size", Colour))),
-        (dataclass_of(("size", int, field(default_factory=int))),) * 2,
-        (dataclass_of(("size", int)), dataclass_of(("size", int), __getattribute__=lambda *_: 1)),
+        (dataclass_of(("size", int, 1)), dataclass_of(("size", int, field(default_factory=int)))),
+        (dataclass_of(("size", int)), dataclass_of(("size", int), __getattribute__=one_in_size)),
         (Strict, Lax),
         (dataclass_of(("size", int)), Checked),
     ],
 )
-def test_a_model_that_may_read_an_indexed_field_differently_reuses_no_rows(former, later):
-    before, after = (signature_of(model_of(cls), b"") for cls in (former, later))
-    assert after is None or after.keys_gained_since(before, ["size"]) is None
-
-
-@pytest.mark.parametrize(("default", "gained"), [(0, ["tax"]), (None, None)])
-def test_a_clients_model_gains_a_field_only_with_a_default_of_its_type(default, gained):
-    models = (Sale, make_dataclass("Sale", [("tax", int, default)], bases=(Sale,)))
-    before, after = (signature_of(outlined_model(outline_of(model_of(cls)).encode()), b"") for cls in models)
-    assert after.keys_gained_since(before, ["cents"]) == gained
+def test_models_that_read_a_field_differently_each_get_their_own_values(former, later):
+    doc = Document("a")
+    for number, size in enumerate([0, 1, 2, "1", "red", None]):
+        doc.map("items").map(str(number))["size"] = size
+    doc.map("items").map("lacking")["weight"] = 1
+    for model in (former, later, former):
+        items = doc.table("items", model, index="size", strict=False)
+        sizes = {}
+        for id in items:
+            with suppress(InvalidValue):
+                sizes[id] = items[id].size
+        assert items.invalid().keys() == items.keys() - sizes.keys()
+        for size in sizes.values():
+            assert [*items.where(size=size)] == [id for id in sizes if sizes[id] == size]
 
 
 def test_a_document_in_memory_keeps_its_rows_for_a_new_index(read_ids):

@@ -15,6 +15,7 @@ import pytest
 from gossamer import Node, NodeConfig, Range, StateConfig, StorageFault
 from gossamer.crdt import Counter
 from gossamer.crdt.engine.paging import blocks_in
+from gossamer.crdt.tables import index as indexes
 from gossamer.mesh.protocol.facts import PeerMisbehaved, StateDamaged
 from gossamer.mesh.state.base import records
 from gossamer.sim import World, converged
@@ -67,8 +68,8 @@ def require_queries(sales, expected):
 
 def mirrored_tables(database):
     """The quoted names of the tables with rows, in a connection to a mirror."""
-    names = database.execute("SELECT name FROM sqlite_master WHERE type = 'table' AND name LIKE 'mirror:%:%'")
-    return [f'"{name}"' for (name,) in names.fetchall()]
+    names = database.execute("SELECT name FROM sqlite_master WHERE type = 'table' AND name LIKE 'mirror:%:log'")
+    return [f'"{name.removesuffix(":log")}"' for (name,) in names.fetchall()]
 
 
 def require_no_spare_blocks(space):
@@ -330,15 +331,12 @@ MODEL = """
 import os
 from dataclasses import dataclass
 
-read = []
-
 @dataclass
 class Sale:
     till: str
     cents: int
 
     def __post_init__(self):
-        read.append(self)
         if self.cents < LEAST + int(os.environ.get("SHOP_EXTRA", 0)):
             raise ValueError("too little")
 """
@@ -350,7 +348,7 @@ def node_in(data):
 
 @pytest.fixture
 def model(tmp_path, monkeypatch):
-    """Writes and imports a module whose model counts the records that are read."""
+    """Writes and imports a module whose model refuses small sales."""
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr("sys.dont_write_bytecode", True)
 
@@ -374,37 +372,44 @@ async def settled(node):
     await node.space().ready()
 
 
-async def test_an_index_is_read_again_only_where_the_table_or_the_model_has_changed(tmp_path, model, monkeypatch):
-    monkeypatch.setattr("gossamer.mesh.state.disk.index_definition.has_own_code", lambda _: False)  # it only counts
+@pytest.fixture
+def read_ids(monkeypatch):
+    """The ids whose records an index has read from the document."""
+    ids = []
+    plain_records = indexes.plain_records
+    monkeypatch.setattr(indexes, "plain_records", lambda *args: ids.extend(args[2]) or plain_records(*args))
+    return ids
 
+
+async def test_an_index_is_read_again_only_where_the_table_has_changed(tmp_path, model, read_ids):
     async def start(least=0, index="cents"):
         """The number of records that fit, and how many were read to learn that."""
-        module = model(least)
+        read_ids.clear()
         async with node_in(tmp_path / "data") as node:
-            sales = node.table("sales", module.Sale, index=index, strict=False)
+            sales = node.table("sales", model(least).Sale, index=index, strict=False)
             await node.space().ready()
-            before = len(module.read)
-            assert len(sales) == sales.count({"cents": Range(0, None)})
-            assert len(module.read) - before < 3, "the query has built the index"
-            return len(sales), before
+            before = len(read_ids)
+            count = sales.count({"cents": Range(0, None)})
+            assert len(read_ids) - before < 3, "the query has built the index"
+            return count, before
 
-    async def write(sales):
-        async with node_in(tmp_path / "data") as node:
-            node.space().table("sales", Sale).update(sales)
-            await settled(node)
-
-    await write(some_sales(range(700)))
+    async with node_in(tmp_path / "data") as node:
+        node.table("sales", Sale).update(some_sales(range(700)))
+        await settled(node)
+    shutil.rmtree(tmp_path / "data" / "indexes")
     count, read = await start()
     assert count == 700 and read > 690
     count, read = await start()
     assert count == 700 and read <= 32
-    await write(some_sales(range(20), cents=10))
+    async with node_in(tmp_path / "data") as node:  # as a plain map, so that the index misses it
+        for id in some_sales(range(20)):
+            node.map("sales").map(id)["cents"] = 10
+        await settled(node)
     count, read = await start()
     assert count == 700 and 15 < read < 130
-    assert (await start(least=1))[0] == 603
-    assert 690 < (await start(least=1, index=("cents", "till")))[1] < 900
-    assert (await start(least=1))[1] < 200
-    assert (await start(least=0))[0] == 700
+    for least, index, fitting in ((1, "cents", 603), (1, ("cents", "till"), 603), (0, "cents", 700)):
+        count, read = await start(least, index)
+        assert count == fitting and read <= 32
 
 
 async def test_a_validator_that_depends_on_a_setting_hides_no_record(tmp_path, model, monkeypatch):
@@ -415,7 +420,8 @@ async def test_a_validator_that_depends_on_a_setting_hides_no_record(tmp_path, m
         monkeypatch.setenv("SHOP_EXTRA", str(extra))
         async with node_in(tmp_path / "data") as node:
             sales = node.table("sales", model().Sale, strict=False)
-            assert len(sales) == len(sales.select()) == count
+            assert len(sales) == 700
+            assert sales.count({"cents": Range(0, None)}) == len(sales.select()) == count
 
 
 async def test_the_first_query_follows_a_setting_that_affects_only_one_record(tmp_path, model, monkeypatch):
@@ -423,18 +429,18 @@ async def test_the_first_query_follows_a_setting_that_affects_only_one_record(tm
         sales = node.table("sales", model().Sale)
         node.table("sales", Sale).update(some_sales(range(300), cents=5) | {"s77": Sale("a", 0)})
         await settled(node)
-        assert len(sales) == 300
+        assert sales.count({"cents": Range(0, None)}) == 300
     monkeypatch.setenv("SHOP_EXTRA", "1")
     async with node_in(tmp_path / "data") as node:
         sales = node.table("sales", model().Sale, strict=False)
-        assert len(sales) == 299
+        assert sales.count({"cents": Range(0, None)}) == 299
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_an_index_of_any_earlier_or_later_moment_gives_the_right_answers(tmp_path, seed):
     """Its file and the state are copied at different moments, as a crash or a restore may leave them."""
     rng, expected, moments = Random(seed), {}, []
-    index = ("till", "cents") if seed % 2 else ()  # without one, the queries store these fields
+    index = ("till", "cents") if seed % 2 else ()
     data = tmp_path / "data"
     for life in range(3):
         async with node_in(data) as node:

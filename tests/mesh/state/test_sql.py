@@ -19,6 +19,7 @@ import pytest
 
 from gossamer import Closed, InvalidValue, Node, NodeConfig, StateConfig, TransactionSpansAwait
 from gossamer.crdt import Counter
+from gossamer.crdt.tables.index_models import MODELS_MAX
 from gossamer.crdt.tables.model import model_of
 from gossamer.crdt.tables.outline import outline_of
 from gossamer.crdt.tables.outlined_model import outlined_model
@@ -26,7 +27,9 @@ from gossamer.crdt.tables.sql_tables import TableModel
 from gossamer.sim import World
 from tests import inside
 from tests.mesh.cli.fake_node import eventually
-from tests.mesh.state.test_large_tables import Sale, mirrored_tables, node_in, sales_in, settled, some_sales
+from tests.mesh.state.test_large_tables import Sale, mirrored_tables, node_in, read_ids, sales_in, settled, some_sales
+
+__all__ = ["read_ids"]
 
 ENDLESS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n) "
 FOR_EVER = ENDLESS + "SELECT count(*) FROM n, sales WHERE i < cents - 100"
@@ -121,9 +124,9 @@ async def test_an_outline_shows_the_same_values_as_its_model(node):
     assert [dict(zip(result.columns, row, strict=True)) for row in result.rows] == [THING]
 
 
-async def sql_by_outline(node, statement, model):
+async def sql_by_outline(node, statement, model, is_strict=True):
     outlined = outlined_model(outline_of(model_of(model)).encode())
-    return await inside.sql(node.space(), statement, models={"things": TableModel(outlined)})
+    return await inside.sql(node.space(), statement, models={"things": TableModel(outlined, (), is_strict)})
 
 
 @pytest.mark.parametrize("name", [name for name in vars(Thing()) if name not in ("raw", "note", "tags", "place")])
@@ -138,12 +141,15 @@ async def test_a_value_converts_alike_in_a_list_and_in_a_nested_model(node, name
     assert await node.sql("SELECT * FROM things", returns=box) == [box(value, [value], Thing())]
 
 
-@pytest.mark.parametrize(("factory", "rows"), [(list, [("[]",)]), (lambda: ["new"], [])])
-async def test_an_outline_knows_an_added_list_or_leaves_its_record_out(node, factory, rows):
+@pytest.mark.parametrize(("factory", "cell"), [(list, "[]"), (lambda: ["new"], None)])
+async def test_an_outline_knows_an_added_list_or_reports_its_record(node, factory, cell):
     node.table("things", Place)["x"] = Place("Bonn", 0)
     tagged = make_dataclass("Tagged", [("tags", list[str], field(default_factory=factory))], bases=(Place,))
-    result = await sql_by_outline(node, "SELECT tags FROM things", tagged)
-    assert (result.rows, result.left_out) == (rows, {"things": 1 - len(rows)})
+    result = await sql_by_outline(node, "SELECT tags FROM things", tagged, is_strict=False)
+    assert (result.rows, result.unfit) == ([(cell,)], {"things": int(cell is None)})
+    if cell is None:
+        with pytest.raises(InvalidValue, match=r"things\.x\.tags: .*`fill`"):
+            await sql_by_outline(node, "SELECT tags FROM things", tagged)
 
 
 async def test_bytes_and_keys_that_are_numbers_come_back_from_json(node):
@@ -203,15 +209,15 @@ async def test_a_number_matches_the_id_with_its_digits(node):
     assert await node.sql("SELECT s._id FROM sales s JOIN tills t ON t._id = s.cents") == [{"_id": "s3"}]
 
 
-async def test_a_table_is_read_through_its_latest_model(node, caplog):
+async def test_a_table_is_read_through_its_latest_model(node):
     node.space().map("sales").map("s1")["cents"] = "many"
-    assert await node.sql("SELECT count(*) AS n FROM sales") == [{"n": 9}]
-    assert "'s1'" in caplog.text
-    node.table("sales", Sale, strict=True)
+    assert await node.sql("SELECT count(*) AS n FROM sales") == [{"n": 10}]
     with pytest.raises(InvalidValue, match=r"sales\.s1\.cents"):
-        await node.sql("SELECT count(*) FROM sales")
+        await node.sql(TOTAL)
+    node.table("sales", Sale, strict=False)
+    assert await node.sql(TOTAL) == [{"n": 10, "cents": 23}]
     assert await node.sql("SELECT 'sales' AS word") == [{"word": "sales"}]
-    for number in range(6):  # as a notebook does, and more than a table has indexes
+    for number in range(MODELS_MAX + 2):  # as a notebook does
         node.table("sales", make_dataclass("Sale", [("till", str), ("version", int, number)]))
         assert await node.sql("SELECT count(*) AS n, max(version) AS v FROM sales") == [{"n": 10, "v": number}]
 
@@ -311,8 +317,9 @@ async def test_a_statement_neither_writes_nor_reads_beyond_its_tables(tmp_path, 
             await node.sql(f"SELECT * FROM {key}")
         with closing(sqlite3.connect(next(tmp_path.glob("data/indexes/*/mirror.db")))) as database:
             hidden = ["wages", '"mirror:notes"', '"stub:0"', *mirrored_tables(database)]
+            hidden += [f'{name[:-1]}:{part}"' for name in mirrored_tables(database) for part in ("marks", "log")]
         hidden += ["sqlite_master", "sqlite_temp_master", "sqlite_stat1", "dbstat", "sqlite_stmt", "pragma_table_list"]
-        assert len(hidden) == 11
+        assert len(hidden) == 15
         other = tmp_path / "other.db"
         statements = [
             "DELETE FROM sales", "UPDATE sales SET cents = 0 RETURNING cents", "INSERT INTO sales VALUES (1, 2, 3)",
@@ -339,7 +346,7 @@ async def test_a_statement_neither_writes_nor_reads_beyond_its_tables(tmp_path, 
 
 
 async def test_a_huge_result_is_refused(node, monkeypatch):
-    monkeypatch.setattr("gossamer.crdt.tables.statement.ROWS_MAX", 50)
+    monkeypatch.setattr("gossamer.crdt.tables.statement_run.ROWS_MAX", 50)
     assert len(await node.sql(ENDLESS + "SELECT i FROM n LIMIT 50")) == 50
     wide = ", ".join(f"zeroblob(16e6) AS c{number}" for number in range(1000))
     for statement, text in [
@@ -448,8 +455,8 @@ async def test_a_live_query_yields_only_results_that_differ_and_skips_to_the_las
         waiting.cancel()  # at whatever point it has reached
         sales["s1"] = Sale("a", cents)
     assert await anext(live) == total_of(sales)
-    any_node.table("sales", make_dataclass("Sale", [("cents", str)]))
-    assert await anext(live) == [{"n": 0, "cents": None}]
+    any_node.table("sales", make_dataclass("Sale", [("cents", str)]), strict=False)
+    assert await anext(live) == [{"n": 10, "cents": None}]
     await live.aclose()
     assert await anext(live, "ended") == "ended"
 
@@ -482,29 +489,23 @@ def test_a_simulated_statement_has_virtual_time_and_repeatable_random_numbers():
 # -- across restarts ---------------------------------------------------------------------------------------------------
 
 
-async def test_only_indexed_fields_are_stored_until_sql_reads_them_and_then_across_restarts(
-    tmp_path, small_blocks, monkeypatch
-):
-    def has_tills():
-        return b"north" in next(tmp_path.glob("indexes/*/mirror.db")).read_bytes()
-
+async def test_the_index_files_of_early_releases_are_deleted(tmp_path):
     old = tmp_path / "indexes" / "0123" / "4567-89ab.db"
     old.parent.mkdir(parents=True)
     old.touch()
+    async with node_in(tmp_path):
+        assert not old.exists()
+
+
+async def test_a_first_statement_after_a_restart_reads_few_records(tmp_path, small_blocks, read_ids):
     async with node_in(tmp_path) as node:
         node.table("sales", Sale, index="cents").update({str(number): Sale("north", number) for number in range(99)})
         await settled(node)
-    assert not has_tills() and not old.exists()
-    for is_first in (True, False):
-        async with node_in(tmp_path) as node:
-            node.table("sales", Sale, index="cents")
-            read = []
-            with monkeypatch.context() as patch:
-                convert = type(model_of(Sale)).records
-                patch.setattr(model_of(Sale), "records", lambda it: read.extend(it) or convert(model_of(Sale), it))  # noqa: B023
-                assert await node.sql("SELECT count(*) AS n FROM sales WHERE till = 'north'") == [{"n": 99}]
-            assert (len(read) >= 99) == is_first
-        assert has_tills()
+    read_ids.clear()
+    async with node_in(tmp_path) as node:
+        node.table("sales", Sale, index="cents")
+        assert await node.sql("SELECT count(*) AS n FROM sales WHERE till = 'north'") == [{"n": 99}]
+    assert len(read_ids) <= 32  # those that are in no block
 
 
 async def test_commands_read_a_table_through_the_model_of_an_earlier_run(tmp_path):

@@ -99,7 +99,7 @@ def in_plain_sqlite(space, statement, parameters):
 
 
 def require_plain_query(rng, space):
-    """It adds a scanned field to the rows that statements read, before or after their own columns."""
+    """It reads the rows that statements read."""
     _, entries = tables_in(space)
     field, low = rng.choice([("customer", "c4"), ("at", TIMES[2]), ("cents", 2)])
     select = f"SELECT _id FROM entries WHERE {field} >= ? ORDER BY {field} DESC, _id"

@@ -9,7 +9,6 @@ from datetime import UTC, datetime, time
 
 import pytest
 
-from gossamer import InvalidValue
 from gossamer.mesh.state.disk import sqlite_copy
 from tests import inside
 from tests.lan.lan import NEVER_S
@@ -62,11 +61,16 @@ async def test_a_refused_copy_changes_no_file(tmp_path):
             await node.space().to_sqlite(tmp_path / "empty.db")
         with pytest.raises(FileNotFoundError, match=r"copy\.db'"):
             await node.space().to_sqlite(tmp_path / "absent" / "copy.db")
-        node.map("sales").map("x")["cents"] = "many"
-        with pytest.raises(InvalidValue, match=r"sales\.x"):
-            await node.space().to_sqlite(tmp_path / "copy.db")
     assert [path.name for path in tmp_path.iterdir()] == ["empty.db"]
     assert rows_in(tmp_path / "empty.db", "SELECT * FROM sqlite_master") == []
+
+
+async def test_a_copy_has_null_for_a_field_that_does_not_fit(tmp_path):
+    async with lone_node() as node:
+        node.table("sales", Sale, strict=True)["x"] = Sale("a", 1)
+        node.map("sales").map("x")["cents"] = "many"
+        await node.space().to_sqlite(tmp_path / "copy.db")
+    assert len(rows_in(tmp_path / "copy.db", "SELECT * FROM sales WHERE till = 'a' AND cents IS NULL")) == 1
 
 
 @pytest.mark.parametrize("event", ["write", "cancel", "other file"])

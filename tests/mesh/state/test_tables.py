@@ -9,7 +9,7 @@ from typing import Annotated
 
 import pytest
 
-from gossamer import InvalidValue, Node, NodeConfig, StateConfig
+from gossamer import InvalidValue, Node, NodeConfig, Range, StateConfig
 from gossamer.crdt import Counter
 from gossamer.sim import World, converged
 
@@ -193,7 +193,8 @@ def test_running_totals_equal_recomputed_ones_through_cuts_and_undo(seed):
                 case "spoil" if is_valid:
                     host.node.map("cards").map(id)["title"] = 0
                 case "watch":
-                    totals[cards.watch()] = [cards, cards.sum("votes")]
+                    fitting = host.node.table("cards", Card, strict=False)
+                    totals[cards.watch()] = [fitting, sum(card.votes for card in fitting.values())]
                 case "cut" if cut is None:
                     cut = world.partition(hosts[:1], hosts[1:])
                     world.run_until(lambda cut=cut: cut.fired, within=120.0)
@@ -205,7 +206,8 @@ def test_running_totals_equal_recomputed_ones_through_cuts_and_undo(seed):
                 for change in watch.take_all():
                     total[1] += (change.new.votes if change.new else 0) - (change.old.votes if change.old else 0)
                     assert change.invalid is None or change.new is None
-                assert total[1] == total[0].sum("votes") == sum(card.votes for card in total[0].values())
+                assert total[1] == sum(card.votes for card in total[0].values())
+                assert total[1] == total[0].sum("votes", {"title": Range("", None)})
 
 
 def test_a_watch_distinguishes_a_record_that_does_not_fit_from_a_deleted_one(caplog):
