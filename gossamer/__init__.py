@@ -43,6 +43,7 @@ _NAMES = {
     "gossamer.mesh.control.client.table": "ClientTable",
     "gossamer.mesh.control.client.table_watch": "ClientTableWatch",
     "gossamer.mesh.control.socket_extension": "ControlSocket",
+    "gossamer.mesh.control.sync_requests": "SyncStatus",
     "gossamer.mesh.core.config": "NodeConfig",
     "gossamer.mesh.core.extension": "ExtensionContext=Context Extension Peer",
     "gossamer.mesh.core.membership": "Member",

@@ -29,6 +29,7 @@ from gossamer.mesh.control.client.sql import (ClientLiveQuery)
 from gossamer.mesh.control.client.table import (ClientTable)
 from gossamer.mesh.control.client.table_watch import (ClientTableWatch)
 from gossamer.mesh.control.socket_extension import (ControlSocket)
+from gossamer.mesh.control.sync_requests import (SyncStatus)
 from gossamer.mesh.core.config import (NodeConfig)
 from gossamer.mesh.core.extension import (Context as ExtensionContext, Extension, Peer)
 from gossamer.mesh.core.membership import (Member)
@@ -175,10 +176,10 @@ __all__ = [
     "RouteWaiting", "RowRefused", "Scan", "ScoreWeights", "Set", "SignalsFull", "Space", "SpaceDropped",
     "SpaceNotReady", "SpaceReadOnly", "SpaceRemoved", "SpaceRestoring", "SpaceStalled", "StackConfig", "StateConfig",
     "StateDamaged", "StateDiverged", "StateIncomplete", "StateLost", "StateRepaired", "StepOptions", "StorageFailed",
-    "StorageFault", "StorageInUse", "Store", "Subscription", "SuspicionConfig", "SwimConfig", "Table", "TableWatch",
-    "TaskCanceled", "TaskContext", "TaskDuplicated", "TaskEvent", "TaskFailed", "TaskHandle", "TaskList", "TaskOver",
-    "TaskStatus", "TaskSummary", "TasksEvicted", "TasksFull", "Text", "TimelineEntry", "Timer", "TooFewCopies",
-    "TooManySpaces", "TookTooLong", "TopicMessage", "Trace", "Traced", "Transaction", "TransactionOpen",
+    "StorageFault", "StorageInUse", "Store", "Subscription", "SuspicionConfig", "SwimConfig", "SyncStatus", "Table",
+    "TableWatch", "TaskCanceled", "TaskContext", "TaskDuplicated", "TaskEvent", "TaskFailed", "TaskHandle", "TaskList",
+    "TaskOver", "TaskStatus", "TaskSummary", "TasksEvicted", "TasksFull", "Text", "TimelineEntry", "Timer",
+    "TooFewCopies", "TooManySpaces", "TookTooLong", "TopicMessage", "Trace", "Traced", "Transaction", "TransactionOpen",
     "TransactionSpansAwait", "TryAgain", "Turn", "TypeClash", "Uncertain", "UnexpectedResult", "UnfitValue",
     "UnknownBlob", "UnknownDataFormat", "UnknownMember", "UnknownRecord", "UnknownTask", "Url", "UsageError",
     "ValueChange", "ValueRefused", "VersionMismatch", "Voter", "VoterFailed", "VoterGroup", "Voters", "VotersChanged",

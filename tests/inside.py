@@ -285,6 +285,11 @@ def sql(space: Any, statement: str, **options: Any) -> Any:
     return space._sql(statement, **options)
 
 
+def knows_of_a_copy_elsewhere(node: Any) -> bool:
+    """Whether a member has reported all of this node's writes to "main". Unlike a client's status, it asks none."""
+    return bool(node._running("a test").spaces.confirmations.is_reported(node.space()._replica.state.own))
+
+
 def running_statements(space: Any) -> int:
     """How many statements have a thread and a snapshot."""
     return sum(job.snapshot is not None for job in space._replica.indexes.statements._jobs)

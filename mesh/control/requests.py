@@ -23,6 +23,7 @@ CORE = (
     "gossamer.mesh.control.table_read_requests",
     "gossamer.mesh.control.unique_requests",
     "gossamer.mesh.control.sql_requests",
+    "gossamer.mesh.control.sync_requests",
     "gossamer.mesh.control.export_requests",
     "gossamer.mesh.control.table_file_requests",
     "gossamer.mesh.control.message_requests",

@@ -31,12 +31,14 @@ from gossamer.mesh.state.members.confirm import Confirmations
 from gossamer.mesh.state.members.damage import Damage
 from gossamer.mesh.state.members.decisions import SPACE as DECISIONS
 from gossamer.mesh.state.members.decisions import Decisions
+from gossamer.mesh.state.members.pending import PendingWrites
 from gossamer.mesh.state.members.quorum import LEVELS, Quorum
 from gossamer.mesh.state.replica.model.log import Log
 from gossamer.mesh.state.replica.replica import Replica
 from gossamer.mesh.state.space import READY_S, Space
 from gossamer.transport.base import SECOND, StorageFault
 from gossamer.transport.frame import STREAM_BYTES_MAX
+from gossamer.transport.identity import Origin
 
 BORROW_S = 8.0  # a command waits this long for a partial space: less than its caller waits for the answer
 FOREVER_S = 10 * 365 * 24 * 3600  # stands for "no timeout", so that every wait has a deadline
@@ -80,6 +82,7 @@ class OpenSpaces:
         self._decisions = decisions
         self._quorum = quorum
         self._confirmations = confirmations
+        self.pending = PendingWrites(services, confirmations)
         self._damage = damage
         self._spaces: dict[str, Space] = {}
         self._has_logged_early_export = False
@@ -424,6 +427,18 @@ class OpenSpaces:
             raise joining.explained(error) from None
         if self._services.is_clone():  # a clone that knows no member has just confirmed its writes alone
             raise read_only_clone(replica.title)
+
+    async def confirm_received(
+        self, replica: Replica, actor: str, level: str, timeout_s: float | None, disks: int
+    ) -> None:
+        """Like ``confirm``, for what this node has received from ``actor``, through which a client has written."""
+        origin = Origin.parse(actor)
+        log = replica.logs.get(origin)
+        if log is None or origin.node == self._services.identity.id:
+            return
+        await replica.flush()
+        if level != "one" or disks:  # else this node is that one other member
+            await self._confirmations.confirm(log, level, self._deadline(timeout_s), disks)
 
     def _is_stranded(self, replica: Replica, logs: list[Log]) -> bool:
         """Whether this node needs the mesh or a member with a disk to confirm ``logs``, and does not reach it."""

@@ -281,6 +281,7 @@ class Spaces:
         self.reception.verifier.close()
         self._transfers.close()
         self.confirmations.close()
+        self.opened.pending.close()
         self._reports.close()
         self._upkeep.close()
         self._disk_status.close()
@@ -417,6 +418,7 @@ class Spaces:
         self.comparisons.end(replica)
         self.repairs.end(replica)
         self.confirmations.end(stream, over)
+        self.opened.pending.end(stream)
         replica.end(over, on_saved)
         self.holders.remove(stream)
 
@@ -599,6 +601,7 @@ class Spaces:
         self.repairs.members(came)
         self.holders.members_changed()
         self.confirmations.members(came)
+        self.opened.pending.request_soon()
         self._upkeep.compact_all()
         self._on_recount()
 
@@ -614,6 +617,7 @@ class Spaces:
             return
         self._linked[peer] = None
         self.confirmations.linked(peer)
+        self.opened.pending.request_soon()
         for replica in self._replicas.values():
             if replica.name not in self.holders.holdings:  # a limited stream is named only to its holders
                 for proof in replica.state.forks.proofs.values():
@@ -633,6 +637,7 @@ class Spaces:
             return  # dropped meanwhile
         if not self.holders.is_deleting(stream):
             self.confirmations.on_durable(replica.logs[origin] for origin in origins if origin in replica.logs)
+        self.opened.pending.on_durable(stream)
         self._upkeep.maybe_compact(replica)
         self.logs.check_size(replica)
         self._detachment.end_pins()

@@ -160,6 +160,18 @@ class Confirmations:
                 if timer is not None:
                     timer.cancel()
 
+    def is_reported(self, log: Log) -> bool:
+        """Whether another member has reported all of ``log``."""
+        return any(self._reports.has(node, log.slot, log.head.seq) for node in self._counted(log.slot.stream))
+
+    def request_reports(self, log: Log) -> None:
+        """Ask the neighbours, or the holders, to report once they have what this disk has of ``log``. Nothing waits."""
+        self._last_number += 1
+        stream = log.slot.stream
+        peers = filter(self._quorum.is_present, self._counted(stream)) if self._is_limited(stream) else self._links
+        for peer in [*peers]:
+            self._send_ask(peer, ConfirmAsk(self._last_number, stream, log.slot.origin, log.saved.seq))
+
     def has_left_with(self, logs: list[Log]) -> bool:
         """Whether a member that has stopped cleanly has all of ``logs`` on its disk."""
         disks = self._quorum.stopped_disks()
@@ -314,7 +326,9 @@ class Confirmations:
         return not confirm.disks or len(self._machines(having)) >= confirm.disks
 
     def _ask(self, peer: NodeId, number: int, confirm: _Confirm) -> None:
-        ask = ConfirmAsk(number, confirm.slot.stream, confirm.slot.origin, confirm.seq)
+        self._send_ask(peer, ConfirmAsk(number, confirm.slot.stream, confirm.slot.origin, confirm.seq))
+
+    def _send_ask(self, peer: NodeId, ask: ConfirmAsk) -> None:
         if not self._is_limited(ask.stream):
             self._services.reach(peer, ask)
         elif peer in self._counted(ask.stream):
