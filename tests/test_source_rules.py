@@ -147,7 +147,10 @@ FACADE_ALSO = (
     "mesh.state.store", "mesh.messaging.content.part", "mesh.messaging.content.spans",
     "mesh.messaging.topics.pattern", "mesh.state.base.visitors",
 )  # fmt: skip
-CLIENT_ALSO = ("mesh.state.disk.mirror_reader", "mesh.state.disk.index_files")  # it reads its directory's tables
+CLIENT_ALSO = (
+    "mesh.state.disk.mirror_reader", "mesh.state.disk.index_files",  # it reads its directory's tables
+    "mesh.state.disk.sqlite_copy", "mesh.state.disk.fork_gate",  # it writes the file of `to_sqlite`
+)  # fmt: skip
 
 
 def sources(*patterns: str) -> list[Path]:

@@ -7,6 +7,8 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.marks import TABLE_MARKS
+from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.tables.cells import Affinity, Cell, cell_of
 from gossamer.crdt.tables.columns import affinity_of
 from gossamer.crdt.tables.described_model import outlined
@@ -14,6 +16,7 @@ from gossamer.crdt.tables.model import Model, PlainModel
 from gossamer.crdt.tables.outlined_model import OutlinedModel
 from gossamer.crdt.tables.sql_lists import Use, list_cell, uses_of
 from gossamer.crdt.typed.fields import TYPES_CACHED
+from gossamer.crdt.types.map import MapStore
 
 ID_COLUMN = "_id"
 _LISTS = (list, tuple, set, frozenset, KeysView, ValuesView, range)
@@ -41,6 +44,11 @@ def columns_of(model: PlainModel) -> list[Column]:
     types = {field.name: field.type for field in outlined(model).outline.type.fields}
     names = model.forms if isinstance(model, Model) else types  # the outline of a struct also has its tag
     return [Column(name, affinity_of(types[name]), types[name].kind) for name in names]
+
+
+def stored_tables(doc: DocumentWriter) -> list[str]:
+    """Return the keys under which a table has written records that still exist."""
+    return sorted(key for key in doc._root.live_keys() if doc.find((TABLE_MARKS + key,), MapStore) is not None)
 
 
 def parameter_cells(statement: str, parameters: Sequence[Any], models: Iterable[PlainModel]) -> tuple[Cell, ...]:

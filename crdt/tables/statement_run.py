@@ -5,7 +5,7 @@ from __future__ import annotations
 import marshal
 import sqlite3
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import closing
 from functools import partial
 from itertools import chain, repeat
@@ -22,7 +22,7 @@ from gossamer.crdt.tables.lookup import Lookup
 from gossamer.crdt.tables.mirror_database import Connection, Snapshot, placeholders, quoted
 from gossamer.crdt.tables.model import Model, PlainModel
 from gossamer.crdt.tables.query import Query
-from gossamer.crdt.tables.searches import NotCurrent, Search, Steps, run_steps
+from gossamer.crdt.tables.searches import Fetch, NotCurrent, Search, Steps, run_steps
 from gossamer.crdt.tables.sql_functions import add_functions
 from gossamer.crdt.tables.sql_tables import Column, TableModel, columns_of
 from gossamer.crdt.tables.statement import Checked, open_table_functions, reason_of, restrict, view
@@ -84,6 +84,19 @@ def count_unfit(key: str, given: TableModel, fields: Sequence[str], overlay: Ove
             except InvalidValue as wrong:
                 raise query_error(key, id, wrong) from None
     return len(unfit)
+
+
+def count_unfit_cells(doc: DocumentWriter, index: Index, given: TableModel) -> int:
+    """Count the cells that are NULL because their value is missing or invalid."""
+    if isinstance(given.model, Model):
+        reader = TableReader(index.key, given.model, is_strict=False)
+        refused = index.read(doc, reader, reader.invalid)
+        rows = index.answer(doc, reader.described.outlined, Fetch([*refused])) if refused else ()
+        # A validator of the whole record names no field, so it makes all that it may read NULL.
+        model = reader.described
+        return sum(len(model.unfit_fields(unpack_record(packed)) or model.audited) for _, packed in rows)
+    searches = [Search("records", Query({}, limit=0), checked=[name]) for name in stored_columns(given.model)]
+    return sum(len(index.answer(doc, given.model, search).doubtful) for search in searches)
 
 
 def snapshot_of(
@@ -177,7 +190,7 @@ def run_short(
         connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, _NO_LIMIT)
 
 
-def read_table(snapshot: Snapshot, key: str, table: SqlTable) -> Iterator[list[tuple[Cell, ...]]]:
+def read_table(snapshot: Snapshot, key: str, table: SqlTable) -> Generator[list[tuple[Cell, ...]], None, None]:
     """Yield all rows of a table in batches, without a statement's limits. Raises ``MirrorDamaged``."""
     try:
         _define(opened(snapshot), {key: table})

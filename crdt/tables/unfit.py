@@ -11,15 +11,25 @@ from gossamer.crdt.tables import host
 # the value, so without a limit each record could log a warning.
 CAUSES_MAX = 10
 
+_REMEDY = (
+    "`invalid()` lists such records. With `strict=False`, queries skip them, and read their missing and invalid fields "
+    "as None"
+)
+COMMAND_REMEDY = "With --no-strict, missing and invalid values are NULL"
+
 
 def query_error(key: str, id: str, error: InvalidValue) -> InvalidValue:
     """The error that a query raises for the record ``id``."""
-    wrong = InvalidValue(
-        f"{error.rule}. `invalid()` lists such records. With `strict=False`, queries skip them, and read their missing "
-        "and invalid fields as None"
-    )
+    wrong = InvalidValue(f"{error.rule}. {_REMEDY}")
     wrong.path = (key, id, *error.path)
     return wrong
+
+
+def with_remedy(error: InvalidValue, remedy: str) -> InvalidValue:
+    """Reword a ``query_error`` for a user who cannot pass ``strict=False``. Any other error keeps its text."""
+    reworded = InvalidValue(error.rule.replace(_REMEDY, remedy))
+    reworded.path = error.path
+    return reworded
 
 
 class UnfitLog:

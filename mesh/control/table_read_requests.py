@@ -98,7 +98,7 @@ class IndexRead(TableRead, frozen=True, kw_only=True):
     async def prepare(self, node: CoreNode, space: Space) -> None:
         rows = self.table.rows(space._doc)
         if may_replace_models(node, self.table.space) or rows.key not in space._table_models():
-            space._remember_model(rows.key, self.table.model, self.table.indexed)
+            space._remember_model(rows.key, self.table.model, self.table.indexed, self.table.opened_strict)
         await space._indexed(rows)
 
 

@@ -24,8 +24,9 @@ if TYPE_CHECKING:
     "models",
     metavar="TABLE=MODULE:CLASS",
     multiple=True,
-    help="The class of a table's records, such as sales=app:Sale. May be repeated.",
+    help="The class of a table's records, such as sales=app:Sale. Imports that module. May be repeated.",
 )
+@click.option("--no-strict", is_flag=True, help="Read missing and invalid values as NULL, instead of failing.")
 @click.option("--watch", is_flag=True, help="Print the result again whenever it differs, until Ctrl-C.")
 @click.option("--csv", "as_csv", is_flag=True, help="Print CSV.")
 @space_option
@@ -34,6 +35,7 @@ if TYPE_CHECKING:
 def sql(
     statement: str,
     models: tuple[str, ...],
+    no_strict: bool,
     watch: bool,
     as_csv: bool,
     space: str,
@@ -45,7 +47,7 @@ def sql(
 
     A table has a column for each field of its model, and the column _id. Without --model, that is the model that the
     node was last given: by its own program, by a client, or by this command. A statement fails if it reads a column
-    in which a record has a missing or invalid value.
+    in which a record has a missing or invalid value, unless the app opens that table with strict=False.
 
     With --data it also reads the directory of a stopped node, and changes no file there. --watch needs a running node.
 
@@ -59,7 +61,12 @@ def sql(
 
     if as_json and as_csv:
         raise click.UsageError("--json and --csv cannot be combined")
-    request = {"statement": statement, "space": space, "tables": [*map(_given_table, models)]}
+    request = {
+        "statement": statement,
+        "space": space,
+        "tables": [*map(_given_table, models)],
+        "is_strict": not no_strict,
+    }
     printer = RowPrinter("json" if as_json else "csv" if as_csv else "text")
     warned = set()
     if watch:
@@ -96,7 +103,7 @@ def _query_stopped(
     directory = directory_instead(absent, data, mesh)
     outlines = {table["key"]: table["outline"] for table in request["tables"]}
     with stopped_space(directory, request["space"], in_use=absent, may_be_empty=True) as stored:
-        answer = answer_sql(directory, stored, request["statement"], outlines)
+        answer = answer_sql(directory, stored, request["statement"], outlines, is_strict=request["is_strict"])
         printer.print(answer.columns, answer.rows)
         for _, text in answer.warnings():
             complain(text)

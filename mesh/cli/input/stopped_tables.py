@@ -18,10 +18,10 @@ from gossamer.crdt.tables.item_marks import watch_defaults
 from gossamer.crdt.tables.outlined_model import OutlinedModel, outlined_model
 from gossamer.crdt.tables.reading import ABSENT, ids_in
 from gossamer.crdt.tables.shape import ItemDefault
-from gossamer.crdt.tables.sql_tables import TableModel
+from gossamer.crdt.tables.sql_tables import TableModel, stored_tables
+from gossamer.crdt.tables.unfit import COMMAND_REMEDY, with_remedy
 from gossamer.mesh.control.errors import ControlError
 from gossamer.mesh.control.sql_answer import SqlAnswer
-from gossamer.mesh.control.sql_requests import stored_tables
 from gossamer.mesh.control.table_file_requests import BATCH_RECORDS_MAX, TABLES_SHOWN, require_table
 from gossamer.mesh.core.stopped_node import StoredSpace
 from gossamer.mesh.core.stopped_sql import read_models, run_statement
@@ -51,17 +51,23 @@ def _batches(
         yield [(id, plain) for id, plain in pairs if plain is not ABSENT]
 
 
-def answer_sql(directory: Path, stored: StoredSpace, statement: str, outlines: Mapping[str, bytes]) -> SqlAnswer:
+def answer_sql(
+    directory: Path, stored: StoredSpace, statement: str, outlines: Mapping[str, bytes], *, is_strict: bool
+) -> SqlAnswer:
     """Run a statement. ``outlines`` replace the models that the node has stored. Raises ``InvalidValue``."""
     doc = stored.document
     models = read_models(directory, stored)
-    models |= {key: TableModel(outlined_model(outline)) for key, outline in outlines.items()}
+    for key, outline in outlines.items():
+        models[key] = TableModel(outlined_model(outline), is_strict=key not in models or models[key].is_strict)
+    if not is_strict:
+        models = {key: given._replace(is_strict=False) for key, given in models.items()}
     try:
         result = run_statement(doc, statement, models)
-    except InvalidValue as wrong:
+    except InvalidValue as failure:
+        wrong = with_remedy(failure, COMMAND_REMEDY)
         options = [f"--model {key}=MODULE:CLASS" for key in stored_tables(doc) if key not in models]
         if not options:
-            raise
+            raise wrong from None
         remedy = f"for the tables whose model this node lacks, give {' '.join(options[:TABLES_SHOWN])}"
         raise ControlError(str(wrong), remedy) from None
     answer = SqlAnswer(list(result.columns), result.rows)

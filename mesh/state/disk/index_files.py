@@ -103,9 +103,11 @@ class IndexFiles:
     def write_models(self, raw: bytes) -> None:
         """Store the encoded schemas of the tables. Raises ``OSError``."""
         self._make_folder()
-        self._models.unlink(missing_ok=True)
-        with create_private(self._models) as file:
+        draft = self._models.with_name(f"{MODELS}.new")  # so that a kill leaves the former ones
+        draft.unlink(missing_ok=True)
+        with create_private(draft) as file:
             file.write(zlib.crc32(raw).to_bytes(4) + raw)
+        draft.replace(self._models)
 
     def _make_folder(self) -> None:
         make_private_folder(self._folder.parent)

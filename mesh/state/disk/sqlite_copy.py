@@ -1,23 +1,40 @@
-"""``space.to_sqlite()``: writes a snapshot of tables into an ordinary SQLite file, for other tools."""
+"""``to_sqlite()``: writes a snapshot of tables into an ordinary SQLite file, for other tools."""
 
 from __future__ import annotations
 
 import errno
 import os
 import sqlite3
-from collections.abc import Callable, Mapping
-from contextlib import closing
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
-from gossamer.crdt.tables.mirror_database import Snapshot, quoted
-from gossamer.crdt.tables.sql_tables import ID_COLUMN, TableModel, columns_of
+import msgspec
+
+from gossamer.crdt.tables.cells import Cell
+from gossamer.crdt.tables.mirror_database import Snapshot, placeholders, quoted
+from gossamer.crdt.tables.sql_tables import ID_COLUMN, Column
 from gossamer.crdt.tables.statement_run import SqlTable, read_table
+from gossamer.mesh.base.callbacks import log
 from gossamer.mesh.state.disk.fork_gate import GATE
 from gossamer.transport.runtime.process_forks import keep
 from gossamer.transport.system.files import remove, rename_new, sync_folder
 from gossamer.transport.system.private_files import create_private
 
+TABLES_SHOWN = 20  # in a message
 _WHOLE_SECONDS = {"datetime": "????-??-?? ??:??:??", "time": "??:??:??"}  # patterns for GLOB, by the kind of a column
+
+
+class CopiedTable(msgspec.Struct):
+    columns: list[Column]
+    indexed: tuple[str, ...]
+    unfit_cells: int
+
+
+class CopyPlan(msgspec.Struct):
+    """All that a copy needs besides the rows."""
+
+    tables: dict[str, CopiedTable]
 
 
 class _Draft(sqlite3.Connection):
@@ -29,57 +46,111 @@ def require_absent(path: Path) -> None:
         raise FileExistsError(errno.EEXIST, "the file exists, so delete it or choose another name", str(path))
 
 
-def write_copy(
-    path: Path,
-    draft: Path,
-    snapshot: Snapshot,
-    views: Mapping[str, SqlTable],
-    tables: Mapping[str, TableModel],
-    must_end: Callable[[], bool],
-) -> None:
-    """Create ``path`` by way of ``draft``, whole or not at all. Raises ``OSError`` and ``MirrorDamaged``."""
-    try:
-        create_private(draft).close()
-    except OSError as failure:
-        raise OSError(failure.errno, failure.strerror, str(path)) from None
-    try:
-        with closing(sqlite3.connect(draft, isolation_level=None, factory=_Draft)) as target:
-            keep(target)  # a forked child that closed it would roll the file back
+def warn_of_unfit(path: Path, plan: CopyPlan) -> None:
+    counts = {key: table.unfit_cells for key, table in plan.tables.items() if table.unfit_cells}
+    if counts:
+        places = listed([f"{count:,} in {key!r:.80}" for key, count in counts.items()])
+        text = "the copy %s has NULL for missing or invalid values: %s. `invalid()` lists their records"
+        log.warning(text, path, places)
+
+
+def listed(items: Sequence[str]) -> str:
+    rest = f" and {len(items) - TABLES_SHOWN} more" if len(items) > TABLES_SHOWN else ""
+    return ", ".join(items[:TABLES_SHOWN]) + rest
+
+
+class CopyFile:
+    """Creates ``path`` by way of a draft, whole or not at all. Methods raise ``OSError``. End with ``discard``."""
+
+    def __init__(self, path: Path, entropy: bytes) -> None:
+        self._path = path
+        self._draft = path.with_name(f".{path.name:.40}.{entropy.hex()}")
+        self._target: _Draft | None = None
+        self._tables: dict[str, CopiedTable] = {}
+
+    def begin(self, plan: CopyPlan) -> None:
+        """Create the empty tables, in place of all that was written before."""
+        self.discard()
+        try:
+            create_private(self._draft).close()
+        except OSError as failure:
+            raise OSError(failure.errno, failure.strerror, str(self._path)) from None
+        self._tables = plan.tables
+        with self._writing() as target:
             target.execute("PRAGMA journal_mode = MEMORY")  # a draft needs no recovery
             target.execute("BEGIN")
             target.execute("PRAGMA user_version = 0")  # writes SQLite's header, also if there is no table
-            for key, given in tables.items():
-                insert = _create_table(target, key, given)
-                for rows in read_table(snapshot, key, views[key]):
-                    GATE.let_fork()
-                    if must_end():
-                        return
-                    target.executemany(insert, rows)
-                _pad_fractions(target, key, given)
-            _create_indexes(target, tables)
+            for key, table in plan.tables.items():
+                columns = [f"{ID_COLUMN} TEXT NOT NULL PRIMARY KEY"]
+                columns += [f"{quoted(column.name)} {column.type}" for column in table.columns]
+                target.execute(f"CREATE TABLE {quoted(key)} ({', '.join(columns)})")
+
+    def insert(self, key: str, rows: Iterable[Sequence[Cell]]) -> None:
+        width = 1 + len(self._tables[key].columns)
+        with self._writing() as target:
+            target.executemany(f"INSERT INTO {quoted(key)} VALUES ({placeholders(width)})", rows)
+
+    def complete(self) -> None:
+        with self._writing() as target:
+            for key, table in self._tables.items():
+                _pad_fractions(target, key, table.columns)
+            _create_indexes(target, self._tables)
             target.execute("COMMIT")
+        self._close()
+
+    def publish(self) -> None:
+        rename_new(self._draft, self._path)
+        sync_folder(self._path.parent)
+
+    def discard(self) -> None:
+        self._close()
+        remove(self._draft)
+
+    def _close(self) -> None:
+        if self._target is not None:
+            self._target.close()
+            self._target = None
+
+    @contextmanager
+    def _writing(self) -> Iterator[sqlite3.Connection]:
+        try:
+            if self._target is None:
+                # A client's steps run one after the other, on any thread.
+                target = sqlite3.connect(self._draft, isolation_level=None, factory=_Draft, check_same_thread=False)
+                keep(target)  # a forked child that closed it would roll the file back
+                self._target = target
+            yield self._target
+        except sqlite3.Error as failure:
+            is_full = getattr(failure, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL
+            code = errno.ENOSPC if is_full else errno.EIO
+            raise OSError(code, f"cannot write the copy: {failure}", str(self._path)) from None
+
+
+def write_copy(
+    file: CopyFile, plan: CopyPlan, snapshot: Snapshot, views: Mapping[str, SqlTable], must_end: Callable[[], bool]
+) -> None:
+    """Raises ``OSError`` and ``MirrorDamaged``."""
+    try:
+        file.begin(plan)
+        for key in plan.tables:
+            for rows in read_table(snapshot, key, views[key]):
+                GATE.let_fork()
+                if must_end():
+                    return
+                file.insert(key, rows)
+        file.complete()
         if not must_end():
-            rename_new(draft, path)
-            sync_folder(path.parent)
+            file.publish()
     except sqlite3.Error as failure:
-        is_full = getattr(failure, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL
-        raise OSError(errno.ENOSPC if is_full else errno.EIO, f"cannot write the copy: {failure}", str(path)) from None
+        raise OSError(errno.EIO, f"cannot read the tables for the copy: {failure}") from None
     finally:
-        remove(draft)
+        file.discard()
 
 
-def _create_table(target: sqlite3.Connection, key: str, given: TableModel) -> str:
-    """Create a table, and return the statement that inserts a row."""
-    columns = [f"{ID_COLUMN} TEXT NOT NULL PRIMARY KEY"]
-    columns += [f"{quoted(column.name)} {column.type}" for column in columns_of(given.model)]
-    target.execute(f"CREATE TABLE {quoted(key)} ({', '.join(columns)})")
-    return f"INSERT INTO {quoted(key)} VALUES ({', '.join('?' * len(columns))})"
-
-
-def _pad_fractions(target: sqlite3.Connection, key: str, given: TableModel) -> None:
+def _pad_fractions(target: sqlite3.Connection, key: str, columns: Sequence[Column]) -> None:
     """Give all times in a column a fraction if one has it. pandas drops those that differ in form from the first."""
     table = quoted(key)
-    for column in columns_of(given.model):
+    for column in columns:
         pattern = _WHOLE_SECONDS.get(column.kind)
         if pattern is None:
             continue
@@ -93,10 +164,10 @@ def _pad_fractions(target: sqlite3.Connection, key: str, given: TableModel) -> N
             )
 
 
-def _create_indexes(target: sqlite3.Connection, tables: Mapping[str, TableModel]) -> None:
+def _create_indexes(target: sqlite3.Connection, tables: Mapping[str, CopiedTable]) -> None:
     taken = {key.lower() for key in tables}  # tables and indexes share their names
-    for key, given in tables.items():
-        for field in dict.fromkeys(given.index):
+    for key, table in tables.items():
+        for field in dict.fromkeys(table.indexed):
             name = f"ix_{key}_{field}".lower()
             while name in taken:
                 name += "_"

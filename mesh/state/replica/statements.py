@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
+from contextlib import closing
 from dataclasses import dataclass, field
 from functools import cache, partial
 from importlib import import_module
@@ -16,14 +17,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from gossamer.crdt.core.errors import InvalidValue
-from gossamer.crdt.core.marks import TABLE_MARKS
+from gossamer.crdt.core.marks import is_reserved
 from gossamer.crdt.tables.cells import Cell
 from gossamer.crdt.tables.index import Index
 from gossamer.crdt.tables.rows import Rows
 from gossamer.crdt.tables.searches import NotCurrent
-from gossamer.crdt.tables.sql_tables import TableModel, columns_of, parameter_cells
+from gossamer.crdt.tables.sql_tables import TableModel, columns_of, parameter_cells, stored_tables
 from gossamer.crdt.types.map import MapStore
-from gossamer.mesh.base.callbacks import log
 from gossamer.mesh.base.errors import Closed, TransactionSpansAwait
 from gossamer.mesh.base.reader import Readers
 from gossamer.mesh.state.base.services import Services
@@ -44,13 +44,13 @@ if TYPE_CHECKING:
     from gossamer.crdt.tables.statement import Checked
     from gossamer.crdt.tables.statement_run import SqlTable
     from gossamer.crdt.tables.table_reader import Overlay
+    from gossamer.mesh.state.disk.sqlite_copy import CopyPlan
 
 T = TypeVar("T")
 
 THREADS_MAX = 5  # statements of one space that run at once; further ones wait
 REPEATS_MAX = 4  # of those, repeated runs of live queries, so that ``sql`` does not wait behind all of them
 CHECKED_MAX = 256  # statements that need not be compiled twice at their next use
-TABLES_SHOWN = 20  # in a warning
 STEP_NS = 100  # what a step of SQLite counts for in the simulator, whose clock stands still while a thread works
 
 
@@ -209,42 +209,107 @@ class Statements:
 
         return await self._retry_after_damage(attempt)
 
+    # -- copies of all tables ------------------------------------------------------------------------------------------
+
     async def copy_to(self, path: Path) -> None:
-        """Write one snapshot of the program's tables into a new SQLite file."""
-        from gossamer.crdt.tables.statement import unreadable_tables
-        from gossamer.mesh.state.disk.sqlite_copy import require_absent, write_copy
+        """Write one snapshot of all tables into a new SQLite file."""
+        from gossamer.mesh.state.disk.sqlite_copy import CopyFile, require_absent, warn_of_unfit, write_copy
 
         self._require_committed()
         require_absent(path)
-        draft = path.with_name(f".{path.name:.40}.{self._env.entropy(8).hex()}")
-        self._warn_of_unopened(path)
-        tables = {key: given._replace(is_strict=False) for key, given in self.models.own.items()}
-        for key, reason in unreadable_tables(fields_of(tables)).items():
-            log.warning("the copy %s leaves out the table %r, since %s", path, key, reason)
-            del tables[key]
 
         async def attempt() -> None:
             job = _Job(has_limits=False)
-            indexes, views, _ = await self._begin(job, tables, fields_of(tables), {})
+            plan, indexes, views = await self._begin_copy(job, self.models.own)
             assert job.snapshot is not None
-            work = partial(write_copy, path, draft, job.snapshot, views, tables, lambda: job.is_interrupted)
+            file = CopyFile(path, self._env.entropy(8))
+            work = partial(write_copy, file, plan, job.snapshot, views, lambda: job.is_interrupted)
             await self._in_thread(job, work, indexes[0].mirror.give_back if indexes else None)
+            warn_of_unfit(path, plan)
 
         await self._retry_after_damage(attempt)
 
-    def _warn_of_unopened(self, path: Path) -> None:
-        """Name the stored tables that a copy lacks. Their marks distinguish them from plain maps."""
+    async def read_copy(
+        self, opened: Mapping[str, TableModel]
+    ) -> AsyncGenerator[CopyPlan | tuple[str, list[tuple[Cell, ...]]], None]:
+        """For a client that has ``opened`` these tables: yield the plan of a copy, and then its rows in batches."""
+        from gossamer.crdt.tables.statement_run import MirrorDamaged, read_table
+
+        job = _Job(is_repeat=True)  # so that slow clients leave a slot to statements
+        job.outcome.cancel()  # it has no thread
+        plan, _, views = await self._begin_copy(job, opened)
+        snapshot = job.snapshot
+        assert snapshot is not None
+        self._jobs.append(job)
+        try:
+            yield plan
+            for key in plan.tables:
+                with closing(read_table(snapshot, key, views[key])) as batches:
+                    while not job.is_interrupted and (rows := next(batches, None)):
+                        yield key, rows
+                        await asyncio.sleep(0)
+            if job.is_interrupted:
+                raise Closed(f"space {self._state.title!r}")
+        except MirrorDamaged as damage:
+            self._indexes.discard()
+            raise StorageFault(
+                f"the indexes of space {self._state.title!r} were damaged ({damage}): try again"
+            ) from None
+        finally:
+            self._jobs.remove(job)
+            self._end_unused(job)
+
+    async def _begin_copy(
+        self, job: _Job, opened: Mapping[str, TableModel]
+    ) -> tuple[CopyPlan, list[Index], dict[str, SqlTable]]:
+        """Give ``job`` a slot and a snapshot of all tables."""
+        from gossamer.crdt.tables.statement_run import count_unfit_cells
+        from gossamer.mesh.state.disk.sqlite_copy import CopiedTable, CopyPlan
+
+        while True:
+            tables = self._all_tables(opened)
+            indexes, views, _ = await self._begin(job, tables, fields_of(tables), {})
+            try:
+                if self._all_tables(opened).keys() <= tables.keys():  # else a further one has arrived meanwhile
+                    plan = CopyPlan({})
+                    for index in indexes:
+                        given = tables[index.key]
+                        unfit = count_unfit_cells(self._state.doc, index, given)
+                        plan.tables[index.key] = CopiedTable(columns_of(given.model), given.index, unfit)
+                    return plan, indexes, views
+            except BaseException:
+                self._end_unused(job)
+                raise
+            self._end_unused(job)
+
+    def _end_unused(self, job: _Job) -> None:
+        """Release what ``_begin`` has given to a job that has no thread."""
+        job.release_slot()
+        if job.snapshot is not None:
+            job.snapshot.connection.close()
+            job.snapshot = None
+
+    def _all_tables(self, opened: Mapping[str, TableModel]) -> dict[str, TableModel]:
+        """Return the ``opened`` tables and the stored ones. Raises ``InvalidValue`` if a copy would lack one."""
+        from gossamer.crdt.tables.statement import unreadable_tables
+        from gossamer.mesh.state.disk.sqlite_copy import listed
+
+        self._require_committed()
         doc = self._state.doc
-        stored = [key for key in doc.live_keys() if doc.find((TABLE_MARKS + key,), MapStore) is not None]
-        unopened = sorted(key for key in stored if key not in self.models.own)
-        remedy = "call `table(name, Model)` on this space for each table before `to_sqlite`"
-        if unopened:
-            names = ", ".join(f"{key!r:.80}" for key in unopened[:TABLES_SHOWN])
-            if len(unopened) > TABLES_SHOWN:
-                names += f" and {len(unopened) - TABLES_SHOWN} more"
-            log.warning("the copy %s leaves out %s, which this program has not opened: %s", path, names, remedy)
-        elif not self.models.own:
-            log.warning("the copy %s is empty, since this program has opened no table: %s", path, remedy)
+        live = set(doc.live_keys())
+        known = self.models.defaults()
+        stored = {key: known[key] for key in known if key in live and doc.find((key,), MapStore) is not None}
+        tables = {key: it._replace(is_strict=False) for key, it in {**stored, **opened}.items() if not is_reserved(key)}
+        if unknown := [f"{key!r:.80}" for key in stored_tables(doc) if key not in tables and not is_reserved(key)]:
+            raise InvalidValue(
+                f"the copy would lack {listed(unknown)}, whose columns this node does not know: call "
+                "`table(name, Model)` for each before `to_sqlite`"
+            )
+        for key, reason in unreadable_tables(fields_of(tables)).items():
+            raise InvalidValue(f"SQLite cannot hold the table {key!r:.80}, since {reason}: use `gossamer table export`")
+        return tables
+
+    # -- steps of both -------------------------------------------------------------------------------------------------
 
     async def _retry_after_damage(self, attempt: Callable[[], Awaitable[T]]) -> T:
         from gossamer.crdt.tables.statement_run import MirrorDamaged

@@ -25,6 +25,7 @@ class _Entry(msgspec.Struct, array_like=True):
     outline: bytes
     indexed: tuple[str, ...]
     unique: tuple[tuple[bytes, Fields], ...] = ()  # each with the outline of the handle that had it
+    is_strict: bool = True
 
 
 _Stored = dict[str, _Entry]  # by the key of the table
@@ -53,9 +54,11 @@ class TableModels:
         latest = self.own if is_own else self._given
         if latest.get(key) == given:
             return False
+        is_first = key not in latest
         latest[key] = given
         self._given[key] = given
-        self._save_soon()
+        # The columns must be stored before a write is acknowledged, since the process may be killed right after that.
+        self._save_soon(is_urgent=is_own or is_first)
         return True
 
     def note_constraints(self, constraints: Iterable[Constraint], *, is_own: bool) -> None:
@@ -81,9 +84,18 @@ class TableModels:
                 constraints.append(Constraint(key, outlined_model(outline), fields))
         return constraints
 
-    def _save_soon(self) -> None:
-        if self._files is not None and self._timer is None and not self._env.elsewhere():
-            self._timer = self._env.call_at(max(self._env.mono(), self._saved_ns + SAVE_EVERY_NS), self.save)
+    def is_strict(self, key: str) -> bool:
+        """Whether the table was last opened without ``strict=False``."""
+        latest = self._given.get(key) or self._read().get(key)
+        return latest is None or latest.is_strict
+
+    def _save_soon(self, *, is_urgent: bool = False) -> None:
+        if self._files is None or self._env.elsewhere() or (self._timer is not None and not is_urgent):
+            return
+        if self._timer is not None:
+            self._timer.cancel()
+        now_ns = self._env.mono()
+        self._timer = self._env.call_at(now_ns if is_urgent else max(now_ns, self._saved_ns + SAVE_EVERY_NS), self.save)
 
     def defaults(self) -> dict[str, TableModel]:
         """Return a model for each known table. The program's own comes first, then the latest outline."""
@@ -103,7 +115,7 @@ class TableModels:
         stored = dict(self._read())
         for key, given in self._given.items():
             unique = tuple((it.model.outline.encode(), it.fields) for it in self.constraints(key))
-            stored[key] = _Entry(outlined(given.model).outline.encode(), given.index, unique)
+            stored[key] = _Entry(outlined(given.model).outline.encode(), given.index, unique, given.is_strict)
         if stored != self._stored:
             self._stored = dict([*stored.items()][-REMEMBERED_MAX:])
             self._saved_ns = self._env.mono()
@@ -136,5 +148,6 @@ def _models_of(stored: _Stored) -> dict[str, TableModel]:
     for key, entry in stored.items():
         with suppress(InvalidValue):  # a later release has written it
             model = outlined_model(entry.outline)
-            models[key] = TableModel(model, tuple(name for name in entry.indexed if name in model.columns))
+            indexed = tuple(name for name in entry.indexed if name in model.columns)
+            models[key] = TableModel(model, indexed, entry.is_strict)
     return models

@@ -41,7 +41,7 @@ ALLOWED = {
         table-batch table-get-many* table-expire table-lacking* table-fill table-clear table-defaults
         table-scan* table-share* table-unique-write table-duplicates*
         trash-delete trash-revert trash-batch trash-list* trash-undelete trash-empty
-        sql* sql-preview* space-tables* table-records* table-count*""",
+        sql* sql-copy* sync-status* sync-confirm* sql-preview* space-tables* table-records* table-count*""",
 }
 
 

@@ -9,6 +9,7 @@ from datetime import UTC, datetime, time
 
 import pytest
 
+from gossamer import InvalidValue
 from gossamer.mesh.state.disk import sqlite_copy
 from tests import inside
 from tests.lan.lan import NEVER_S
@@ -27,18 +28,17 @@ def rows_in(path, statement):
 def copy(tmp_path):
     with lone_node(sql_timeout_s=1e-6) as node:
         node.table("things", Thing, index="day")["x"] = Thing()
-        for key in ('a"b', "ix_things_day", "sqlite_x"):
+        for key in ('a"b', "ix_things_day"):
             node.table(key, Sale)
         node.space().to_sqlite(str(tmp_path / "copy.db"))
     return tmp_path / "copy.db"
 
 
-def test_the_copy_has_the_tables_values_and_indexes_that_sql_sees(copy, caplog):
+def test_the_copy_has_the_tables_values_and_indexes_that_sql_sees(copy):
     assert repr(rows_in(copy, "SELECT * FROM things")) == repr([THING])
     tables = rows_in(copy, "SELECT name FROM sqlite_master WHERE type = 'table'")
     assert {table["name"] for table in tables} == {"things", 'a"b', "ix_things_day"}
     assert "USING INDEX" in str(rows_in(copy, "EXPLAIN QUERY PLAN SELECT * FROM things WHERE day = ''"))
-    assert any("'sqlite_x'" in record.getMessage() for record in caplog.get_records("setup"))
 
 
 def test_pandas_and_sqlalchemy_read_the_copy(copy):
@@ -65,12 +65,13 @@ async def test_a_refused_copy_changes_no_file(tmp_path):
     assert rows_in(tmp_path / "empty.db", "SELECT * FROM sqlite_master") == []
 
 
-async def test_a_copy_has_null_for_a_field_that_does_not_fit(tmp_path):
+async def test_a_copy_has_null_for_a_field_that_does_not_fit(tmp_path, caplog):
     async with lone_node() as node:
         node.table("sales", Sale, strict=True)["x"] = Sale("a", 1)
         node.map("sales").map("x")["cents"] = "many"
         await node.space().to_sqlite(tmp_path / "copy.db")
     assert len(rows_in(tmp_path / "copy.db", "SELECT * FROM sales WHERE till = 'a' AND cents IS NULL")) == 1
+    assert caplog.text.count("1 in 'sales'") == 1
 
 
 @pytest.mark.parametrize("event", ["write", "cancel", "other file"])
@@ -149,19 +150,17 @@ def test_the_times_of_a_column_have_one_form_that_pandas_reads(tmp_path, zone):
         assert list(pandas.read_sql(statement, connection, parse_dates=["at"])["at"].dropna()) == moments
 
 
-def test_a_copy_names_the_stored_tables_that_it_lacks(tmp_path, caplog):
+def test_a_copy_has_each_stored_table_or_raises(tmp_path):
     with lone_node(tmp_path / "data") as node:
-        node.space().to_sqlite(tmp_path / "empty.db")
-        assert "empty.db is empty" in caplog.text
         node.table("sales", Sale).update(some_sales(range(3)))
-        node.table("things", Thing)["x"] = Thing()
+        node.table("things", Thing).defaults({"x": Thing()})
+        node.table("Sales", Sale)  # a mistake, which must not prevent later copies
         node.map("settings").map("tax")["rate"] = 19
+        with pytest.raises(InvalidValue, match="differs from another only in case"):
+            node.space().to_sqlite(tmp_path / "copy.db")
     with lone_node(tmp_path / "data") as node:
-        node.space().to_sqlite(tmp_path / "none.db")
-        node.table("sales", Sale)
-        node.space().to_sqlite(tmp_path / "some.db")
-        node.table("things", Thing)
-        node.space().to_sqlite(tmp_path / "all.db")
-    assert "none.db leaves out 'sales', 'things', which" in caplog.text
-    assert "some.db leaves out 'things', which" in caplog.text
-    assert "all.db" not in caplog.text
+        node.space().to_sqlite(tmp_path / "copy.db")
+    tables = rows_in(tmp_path / "copy.db", "SELECT name FROM sqlite_master WHERE type = 'table'")
+    assert {table["name"] for table in tables} == {"sales", "things"}
+    assert rows_in(tmp_path / "copy.db", "SELECT * FROM things") == [THING]
+    assert len(rows_in(tmp_path / "copy.db", "SELECT * FROM sales")) == 3

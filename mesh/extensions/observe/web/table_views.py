@@ -14,15 +14,21 @@ import msgspec
 from gossamer.crdt import Document
 from gossamer.crdt.core.marks import DEFAULT_MARKS
 from gossamer.crdt.tables.cells import cell_of
+from gossamer.crdt.tables.described_model import outlined
 from gossamer.crdt.tables.flat import plain_records
+from gossamer.crdt.tables.index import Index
+from gossamer.crdt.tables.listing import unpack_record
 from gossamer.crdt.tables.model import Model
 from gossamer.crdt.tables.outline import outline_of
+from gossamer.crdt.tables.query import Query
 from gossamer.crdt.tables.reading import ABSENT, ids_in
-from gossamer.crdt.tables.sql_tables import TableModel, columns_of
+from gossamer.crdt.tables.rows import Rows
+from gossamer.crdt.tables.searches import Found, Search
+from gossamer.crdt.tables.sql_tables import TableModel, columns_of, stored_tables
 from gossamer.crdt.types.map import MapStore
 from gossamer.mesh.base.excerpts import MORE, excerpt
 from gossamer.mesh.control.sql_answer import SqlAnswer
-from gossamer.mesh.control.sql_requests import SqlQuery, stored_tables
+from gossamer.mesh.control.sql_requests import SqlQuery
 from gossamer.mesh.control.state_requests import Key, SpaceQuery
 from gossamer.mesh.core.control_request import Limit, NotSo
 from gossamer.mesh.core.node import CoreNode
@@ -35,7 +41,8 @@ COLUMNS_MAX = 60
 TABLES_MAX = 1000
 ROWS_IN_ONE_TURN = 25
 
-Offset: TypeAlias = Annotated[int, msgspec.Meta(ge=0)]
+Offset: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 53)]
+Shown: TypeAlias = tuple[str, dict[str, Any]]  # the id of a record, and its shortened fields
 
 
 class SpaceTables(SpaceQuery, frozen=True, tag="space-tables"):
@@ -53,28 +60,40 @@ class SpaceTables(SpaceQuery, frozen=True, tag="space-tables"):
 
 
 class TableRecords(SpaceQuery, frozen=True, tag="table-records"):
-    """``limit`` records of a table after the first ``offset``, with their stored fields. It needs no model or index."""
+    """``limit`` records of a table after the first ``offset``, with their stored fields. It needs no model."""
 
     table: Key
     offset: Offset = 0
     limit: Limit = 50
 
     async def answer(self, node: CoreNode) -> Any:
-        records: list[tuple[str, dict[str, Any]]] = []
         space = existing_space(node, self.space)
         given = space._table_models().get(self.table)
         times = {} if given is None else _time_fields(given)
-        passed = 0
-        async with aclosing(_batches_of(space._doc, self.table)) as batches:
-            async for batch in batches:
-                for id, plain in batch[max(0, self.offset - passed) :][: self.limit + 1 - len(records)]:
-                    fields = _with_sql_times(plain, times) if type(plain) is dict else {"(value)": plain}
-                    records.append((id, {name: _shortened(value) for name, value in fields.items()}))
-                passed += len(batch)
-                if len(records) > self.limit:
-                    break
-        if not passed and self.table not in _table_keys(space):
-            raise NotSo(f"the space {self.space!r} has no table {self.table!r}")
+
+        def shown(id: str, plain: Any) -> Shown:
+            fields = _with_sql_times(plain, times) if type(plain) is dict else {"(value)": plain}
+            return id, {name: _shortened(value) for name, value in fields.items()}
+
+        def shown_rows(found: Found) -> list[Shown]:
+            return [shown(id, unpack_record(packed)) for id, packed in found.result]
+
+        index = await _index_of(space, self.table, given)
+        if given is not None and index is not None:
+            search = Search("records", Query({}, offset=self.offset, limit=self.limit + 1))
+            records = index.search(space._doc, outlined(given.model), search, shown_rows)
+        else:
+            records = []
+            passed = 0
+            async with aclosing(_batches_of(space._doc, self.table)) as batches:
+                async for batch in batches:
+                    wanted = batch[max(0, self.offset - passed) :][: self.limit + 1 - len(records)]
+                    records += [shown(id, plain) for id, plain in wanted]
+                    passed += len(batch)
+                    if len(records) > self.limit:
+                        break
+            if not passed and self.table not in _table_keys(space):
+                raise NotSo(f"the space {self.space!r} has no table {self.table!r}")
         stored = {name for _, fields in records for name in fields}
         declared = [] if given is None else [name for name in given.model.shape.fields if name in stored]
         names = [*declared, *sorted(stored.difference(declared))]
@@ -83,12 +102,16 @@ class TableRecords(SpaceQuery, frozen=True, tag="table-records"):
 
 
 class TableCount(SpaceQuery, frozen=True, tag="table-count"):
-    """The number of records in a table. It reads them all, so the page asks for it less often than for the records."""
+    """The number of records in a table. Without a model it reads them all, so the page seldom asks for it."""
 
     table: Key
 
     async def answer(self, node: CoreNode) -> Any:
-        return sum([len(batch) async for batch in _batches_of(existing_space(node, self.space)._doc, self.table)])
+        space = existing_space(node, self.space)
+        index = await _index_of(space, self.table, space._table_models().get(self.table))
+        if index is not None:
+            return index.count(space._doc)
+        return sum([len(batch) async for batch in _batches_of(space._doc, self.table)])
 
 
 class SqlPreview(SqlQuery, frozen=True, tag="sql-preview"):
@@ -97,14 +120,29 @@ class SqlPreview(SqlQuery, frozen=True, tag="sql-preview"):
     See ``SqlQuery`` for ``seen``.
     """
 
+    strict_remedy = 'Tick "Read invalid values as NULL" to run it anyway'
+    model_remedy = "it learns that when its program or one of its clients uses the table"
+
+    is_strict: bool | None = True
     offset: Offset = 0
     limit: Limit = 50
 
     async def answer(self, node: CoreNode) -> Any:
         result, head, _ = await self.run(node)
         grid = await _grid(result.columns, result.rows[self.offset :], self.limit)
-        warnings = [text for _, text in SqlAnswer(**head).warnings()]
+        answer = SqlAnswer()
+        answer.take(head)
+        warnings = [text for _, text in answer.warnings()]
         return grid | {"offset": self.offset, "count": len(result.rows), "seen": head["seen"], "warnings": warnings}
+
+
+async def _index_of(space: Space, table: str, given: TableModel | None) -> Index | None:
+    """Return the SQLite copy of a table once it is built, or None if it has no model or no records."""
+    if given is None or space._doc.find((table,), MapStore) is None:
+        return None
+    rows = Rows(space._doc, table, given.model, given.index)
+    await space._indexed(rows)
+    return rows.index()
 
 
 async def _batches_of(doc: Document, table: str) -> AsyncGenerator[list[tuple[str, Any]], None]:

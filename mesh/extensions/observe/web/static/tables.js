@@ -16,7 +16,6 @@ const SPACES_EVERY_MS = 30_000; // the node measures its spaces for this answer
 const pauseFor = (records, leastMs) => Math.max(leastMs, 10 ** Math.floor(Math.log10(records || 1)) / 2);
 
 const quoted = (name) => `"${name.replaceAll('"', '""')}"`;
-const shellWord = (text) => (/^[\w./:=-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
 
 const Cell = ({ text }) => (text === null ? html`<span class="null">NULL</span>` : html`<bdi>${text}</bdi>`);
 
@@ -62,9 +61,9 @@ function Records({ space, table }) {
   <//>`;
 }
 
-function Result({ space, statement }) {
+function Result({ space, statement, isStrict }) {
   const [offset, setOffset] = useState(0);
-  const found = useWatched("sql-preview", { space, statement, offset, limit: PAGE });
+  const found = useWatched("sql-preview", { space, statement, is_strict: isStrict, offset, limit: PAGE });
   const state = found.error ? "stopped" : "live";
   return html`<${Card} title="Result" id="result"
     aside=${found.data && html`${counted(found.data.count, "row")} <span class="badge ${found.error ? "bad" : "good"}">${state}</span>`}>
@@ -76,7 +75,7 @@ function Result({ space, statement }) {
   <//>`;
 }
 
-function Editor({ statement, example, onRun }) {
+function Editor({ statement, example, isStrict, onRun, onStrict }) {
   const [text, setText] = useState(statement);
   useEffect(() => void (statement && setText(statement)), [statement]); // the browser's Back shows an earlier one
   function run(event) {
@@ -90,19 +89,17 @@ function Editor({ statement, example, onRun }) {
       onInput=${(event) => setText(event.target.value)} onKeyDown=${onKeyDown}></textarea>
     <div class="buttons">
       <button class="primary">Run</button>
+      <label><input type="checkbox" checked=${!isStrict} onChange=${(event) => onStrict(!event.target.checked)} /> Read invalid values as NULL</label>
       <span class="hint">A SELECT in the dialect of SQLite. Ctrl+Enter runs it.</span>
     </div>
   </form>`;
 }
 
-function NoModel({ space, table }) {
-  const inSpace = space === "main" ? "" : ` --space ${shellWord(space)}`;
-  const command = `gossamer sql${inSpace} --model ${shellWord(`${table}=MODULE:CLASS`)} "SELECT 1"`;
+function NoModel({ table }) {
   return html`<${Card} title="SQL needs a model" id="no-model">
     <div class="body">
-      <p>This node has no model for <bdi>${table}</bdi>. Run this once on its machine, in the folder of your app:</p>
-      <p><code>${command}</code></p>
-      <p class="hint">MODULE:CLASS is the class of the records, such as app:Sale. If several nodes run there, add --data with the name of this one.</p>
+      <p>This node has no model for <bdi>${table}</bdi>, since no program has used that table here.</p>
+      <p class="hint">Serve this page from the data directory of your app, which remembers its tables. Or let a client of this node query the table once.</p>
     </div>
   <//>`;
 }
@@ -111,7 +108,7 @@ function TableList({ space, tables, current }) {
   const columnsOf = ({ columns }) =>
     columns
       ? html`<code class="brief">${columns.join(", ")}</code>`
-      : html`<span class="hint">This node has no model for it. Give it one with <code>gossamer sql --model</code>.</span>`;
+      : html`<span class="hint">This node has no model for it.</span>`;
   const nameOf = ({ key }) => html`<a href=${link("tables", { space, table: key })} aria-current=${key === current ? "true" : null}>${key}</a>`;
   return html`<${LongTable} rows=${tables} first=${8} keyOf=${(table) => table.key}
     columns=${[["Table", nameOf, "first"], ["Columns in SQL", columnsOf]]} />`;
@@ -128,6 +125,7 @@ function SpaceChoice({ space }) {
 export function Tables({ query: { space = "main", table, sql = "" } }) {
   const found = useLive("space-tables", { space }, EVERY_MS);
   const [runs, setRuns] = useState(0); // the same statement runs again after an error
+  const [isStrict, setStrict] = useState(true);
   const known = found.data?.tables ?? [];
   const subject = table ? known.find(({ key }) => key === table) : (known.find(({ columns }) => columns) ?? known[0]);
   const lacksModel = subject?.columns === null;
@@ -144,8 +142,8 @@ export function Tables({ query: { space = "main", table, sql = "" } }) {
           : html`<${Empty} title="This space has no tables">Open one with <code>node.table()</code> or <code>client.table()</code>.<//>`}
       <//>
     <//>
-    ${lacksModel && html`<${NoModel} space=${space} table=${subject.key} />`}
-    ${(!lacksModel || sql) && html`<${Editor} statement=${sql} example=${example} onRun=${onRun} />`}
-    ${sql && html`<${Result} key=${`result ${runs} ${sql}`} space=${space} statement=${sql} />`}
+    ${lacksModel && html`<${NoModel} table=${subject.key} />`}
+    ${(!lacksModel || sql) && html`<${Editor} statement=${sql} example=${example} isStrict=${isStrict} onRun=${onRun} onStrict=${setStrict} />`}
+    ${sql && html`<${Result} key=${`result ${runs} ${isStrict} ${sql}`} space=${space} statement=${sql} isStrict=${isStrict} />`}
     ${table && html`<${Records} key=${`records ${table}`} space=${space} table=${table} />`}`;
 }

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import shlex
 from dataclasses import dataclass, field
 from datetime import datetime, time, timedelta
 from pathlib import Path
@@ -15,7 +14,6 @@ from gossamer.mesh.control.server import ControlServer
 from gossamer.mesh.extensions.observe.cli.page import WebOptions, open_page
 from gossamer.mesh.extensions.observe.web import table_views
 from gossamer.mesh.trust.statements import Grant, Privacy
-from tests.mesh.cli.test_commands import gossamer
 from tests.mesh.extensions.audit.test_callers import BEARER, TOKEN, Hall
 from tests.mesh.extensions.observe.web.browser import CHROMIUM, Tab
 from tests.mesh.extensions.observe.web.page_nodes import Served, served
@@ -46,7 +44,8 @@ async def test_records_are_shown_as_stored_also_without_a_model(tmp_path: Path) 
         ]
         assert grid["has_more"] and [it["name"] for it in grid["columns"] if it["is_number"]] == ["cents"]
         status, refusal = await page.post("sql-preview", {"statement": "SELECT * FROM sales"})
-        assert status == 422 and "--model sales=MODULE:CLASS" in refusal["error"]
+        assert status == 422 and "no model for the table 'sales'" in refusal["error"]
+        assert "--model" not in refusal["error"]  # its import would run the user's script
 
 
 async def test_pages_have_each_record_once_and_the_count_agrees(tmp_path: Path) -> None:
@@ -68,6 +67,18 @@ async def test_pages_have_each_record_once_and_the_count_agrees(tmp_path: Path) 
             assert [grid["has_more"] for grid in grids] == [True] * (len(grids) - 1) + [False]
         status, refusal = await page.post("table-records", {"table": "sails"})
         assert status == 422 and "no table 'sails'" in refusal["error"]
+
+
+async def test_a_query_of_an_invalid_value_names_the_way_to_run_it(tmp_path: Path) -> None:
+    async with served(tmp_path) as page:
+        page.nodes[0].table("sales", Sale).update({"a": Sale("tea", 1), "b": Sale("milk", 2)})
+        page.nodes[0].map("sales").map("b")["cents"] = "many"
+        request = {"statement": "SELECT sum(cents) FROM sales"}
+        status, refusal = await page.post("sql-preview", request)
+        assert status == 422 and "Read invalid values as NULL" in refusal["error"]
+        assert (await page.post("sql-preview", request | {"is_strict": False}))[1]["rows"] == [["1"]]
+        _, grid = await page.post("table-records", {"table": "sales"})
+        assert [row[:3] for row in grid["rows"]] == [["a", "tea", "1"], ["b", "milk", "many"]]
 
 
 async def test_a_query_is_cut_to_what_the_page_shows_and_waits_for_another_result(tmp_path: Path) -> None:
@@ -171,7 +182,7 @@ async def test_a_table_is_browsed_and_a_query_follows_its_changes(tab: Tab, tmp_
 
 @pytest.mark.slow
 @pytest.mark.skipif(not CHROMIUM, reason="needs Chromium: apt-get install chromium")
-async def test_the_page_shows_the_command_that_gives_it_a_model(tab: Tab, tmp_path: Path) -> None:  # noqa: F811
+async def test_the_page_offers_sql_once_it_has_a_model(tab: Tab, tmp_path: Path) -> None:  # noqa: F811
     async with served(tmp_path, names=("ann", "ben")) as page:
         page.nodes[1].table("ben's sales", Sale)["a"] = Sale("tea")
         await page.open(tab)
@@ -180,8 +191,7 @@ async def test_the_page_shows_the_command_that_gives_it_a_model(tab: Tab, tmp_pa
         await tab.use("#tables a", "ben's sales")
         await tab.shows("#records td", "tea")
         await tab.counts("#query", 0)
-        command = await tab.evaluate("document.querySelector('#no-model code').textContent")
-        _, *words = shlex.split(command.replace("MODULE:CLASS", f"{__name__}:Sale"))
-        assert await gossamer(*words, "--data", str(tmp_path)) == 0
+        await tab.shows("#no-model", "no program has used that table here")
+        page.nodes[0].table("ben's sales", Sale)
         await tab.use("#query button", "Run")
         await tab.shows("#result td", "1")
