@@ -96,12 +96,11 @@ class BlockingReads(Blocking, Generic[Record]):
         return self._query(table._reader.sum, field, table._model.query(where))
 
     def __eq__(self, other: object) -> bool:
-        if isinstance(other, Mapping):
+        if isinstance(other, Mapping | BlockingReads):
             return self.select() == dict(other.items())
         return super().__eq__(other)
 
-    def __hash__(self) -> int:
-        return super().__hash__()
+    __hash__ = None  # type: ignore[assignment]
 
     def _ids(self, after: str | None, limit: int | None) -> Listing:
         return self._query(self._live._reader.ids, after, limit)  # type: ignore[no-any-return]

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, overload
 
+from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.marks import is_reserved
 from gossamer.crdt.core.value import check_key
 from gossamer.crdt.tables.audit import Audit
@@ -32,6 +33,19 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 Other = TypeVar("Other")
+
+
+def may_be_id(id: object) -> bool:
+    """Whether a record can have this id. As on a node, any other is absent, and no error."""
+    try:
+        check_key(str.__str__(id) if isinstance(id, str) else id)
+    except InvalidValue:
+        return False
+    return True
+
+
+def _needs_await(operation: str, instead: str) -> TypeError:
+    return TypeError(f"with asyncio, a client's table has no {operation}, which cannot be awaited: use `{instead}`")
 
 
 class TableReads(Generic[Record]):
@@ -107,6 +121,36 @@ class TableReads(Generic[Record]):
         """Return the ids of the stored records that do not fit the model, each with the reason."""
         return await self._query(self._reader.invalid)
 
+    if not TYPE_CHECKING:  # type checkers already report these uses, except that of the truth value
+
+        def __bool__(self) -> bool:
+            raise _needs_await("truth value", "await table.count() > 0")
+
+        def __len__(self) -> int:
+            raise _needs_await("len()", "await table.count()")
+
+        def __contains__(self, id: object) -> bool:
+            raise _needs_await("`in`", "await table.get(id) is not None")
+
+        def __iter__(self) -> NoReturn:
+            raise _needs_await("iteration", "await table.select()")
+
+        def __getitem__(self, id: str) -> NoReturn:
+            raise _needs_await("table[id]", "await table.get(id)")
+
+        def __setitem__(self, id: str, record: Record) -> None:
+            raise _needs_await("assignment", "await table.put(id, record)")
+
+        def __delitem__(self, id: str) -> None:
+            raise _needs_await("`del`", "await table.delete(id)")
+
+    def __eq__(self, other: object) -> bool:
+        if other is not self and isinstance(other, Mapping | TableReads):
+            raise _needs_await("`==`", "await table.select() == records")
+        return other is self
+
+    __hash__ = object.__hash__
+
     async def _overlay(self, fields: Sequence[str]) -> Overlay:
         return await self._query(self._reader.overlay, fields)
 
@@ -125,6 +169,8 @@ class TableReads(Generic[Record]):
 
     async def _packed(self, id: str) -> bytes | None:
         """Return the packed record ``id``, or None."""
+        if not may_be_id(id):
+            return None
         await self._memory.direct.give_way()
         with suppress(NotCurrent):
             return self._packed_at_once(id)
@@ -202,11 +248,14 @@ class TableReads(Generic[Record]):
         trash = self._has_trash
         if trash is None and (self._space, self._key) in self._memory.trash_tables:
             trash = True  # the handle with the option may have sent no request, so the table may not store it yet
-        return Target(self._space, self._key, self._outline, self._indexed, after, trash, views or {}, self._unique)
+        options = (trash, views or {}, self._unique, self._reader.is_strict)
+        return Target(self._space, self._key, self._outline, self._indexed, after, *options)
 
     def _given(self) -> GivenTable:
         """For a statement. The client decides what an unfit cell means, since it has the class."""
-        return GivenTable(self._key, self._outline, self._indexed, is_strict=False)
+        return GivenTable(
+            self._key, self._outline, self._indexed, is_strict=False, opened_strict=self._reader.is_strict
+        )
 
     async def _read(self, request: Callable[..., TableRead]) -> Any:
         with self._memory.handling_refusals(self._space):
