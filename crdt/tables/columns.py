@@ -142,6 +142,8 @@ class StoredColumn:
         A column that is not scalar only narrows a query down, since a text can equal the JSON of a list.
         """
         cls = type(wanted)
+        if cls is str and self._cls is str and wanted.isascii():
+            return wanted  # type: ignore[no-any-return]
         if cls is int and self._cls in (int, float):
             end = INTEGER_END if self._cls is int else _FLOAT_END
             return wanted if -end <= wanted < end else UNDECIDED  # type: ignore[no-any-return]
@@ -153,8 +155,6 @@ class StoredColumn:
             fits = cls in _PLAIN_SCALARS and not is_limit
         if not fits:
             return UNDECIDED  # type: ignore[no-any-return]
-        if cls is str and wanted.isascii():
-            return wanted  # type: ignore[no-any-return]
         cell = cell_of(wanted)
         return cell if is_exact(wanted, cell) else UNDECIDED
 

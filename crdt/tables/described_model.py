@@ -21,7 +21,7 @@ from gossamer.crdt.tables.outline import (
     shape_outlines,
 )
 from gossamer.crdt.tables.outlined_model import OutlinedModel, outlined_model
-from gossamer.crdt.tables.query import Range
+from gossamer.crdt.tables.query import Query, Range
 from gossamer.crdt.tables.shape import without_none
 from gossamer.crdt.typed.fields import TYPES_CACHED
 from gossamer.crdt.typed.forms import Form
@@ -60,6 +60,11 @@ class DescribedModel:
             elif column.field.type.kind == "any" and all(map(_is_plain_scalar, form.below())):
                 self.compared.add(name)
         self.audited = frozenset(audited)
+        self._leaves = {name for name in self.ranged if self.columns[name].field.type.cls is not None}
+
+    def needs_no_translation(self, query: Query) -> bool:
+        """Whether ``query`` means the same for the columns, as most do."""
+        return self._leaves.issuperset(query.conditions) and (query.order is None or query.order in self._leaves)
 
     def column_condition(self, name: str, wanted: Any) -> Any:
         """Return a condition in terms of the field's column. Raises ``KeyError`` if only the class can test it."""

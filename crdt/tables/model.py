@@ -99,6 +99,7 @@ class Model:
         is_strict = any(map(_forbids_unknown, converter.forms))
         self._needs_fitting = shapes.has_items or any(map(has_int_keys, converter.forms)) or (is_strict and is_nested)
         self._forbids_unknown = is_strict
+        self._holds_enum_values = bool(getattr(self.cls, "model_config", {}).get("use_enum_values"))
         # msgspec builds each typed container anew. Other records share parts of the plain value, or their validators
         # change it.
         self._needs_copy = not root.is_native or any(form.kind not in _TYPED_KINDS for form in converter.forms)
@@ -249,29 +250,33 @@ class Model:
         self, where: Mapping[str, Any] | None, order: str | None = None, limit: int | None = None, offset: int = 0
     ) -> Query:
         """The arguments of ``select``, with values as the fields would hold them. Raises ``InvalidValue``."""
-        if not isinstance(where, Mapping | None):
+        if where is not None and type(where) is not dict and not isinstance(where, Mapping):
             raise InvalidValue(f"conditions must be a dict keyed by field name, got {type(where).__name__}")
-        for name, number in (("limit", 0 if limit is None else limit), ("offset", offset)):
-            if type(number) is not int or not 0 <= number < 1 << 62:
-                raise InvalidValue(f"{name} must be a non-negative integer, got {number!r:.40}")
-        if not isinstance(order, str | None):
+        if limit is not None:
+            _check_count("limit", limit)
+        _check_count("offset", offset)
+        field = None if order is None else self._order_field(order)
+        conditions = {}
+        for name, wanted in where.items() if where else ():
+            condition = self._condition(name, wanted)
+            if type(condition) is not Range or condition.low is not None or condition.high is not None:
+                conditions[name] = condition
+        return Query(conditions, field, order is not None and order.startswith("-"), offset, limit)
+
+    def _order_field(self, order: str) -> str | None:
+        """None stands for the id."""
+        if not isinstance(order, str):
             raise InvalidValue(f'order must be a field name, such as "at" or "-at", got {type(order).__name__}')
-        field = None if order is None else order.removeprefix("-")
+        field = order.removeprefix("-")
         if field == "id" and field not in self.forms:
-            field = None
-        if field is not None:
-            self.check_field(field)
-        conditions = {name: self._condition(name, wanted) for name, wanted in (where or {}).items()}
-        if getattr(self.cls, "model_config", {}).get("use_enum_values"):  # then a record holds no members of enums
-            conditions = {
-                name: wanted.value if isinstance(wanted, Enum) else wanted for name, wanted in conditions.items()
-            }
-        limiting = {name: wanted for name, wanted in conditions.items() if not _is_open_range(wanted)}
-        return Query(limiting, field, order is not None and order.startswith("-"), offset, limit)
+            return None
+        self.check_field(field)
+        return field
 
     def _condition(self, name: str, wanted: Any) -> Any:
         if type(wanted) is not Range:
-            return self.field_value(name, wanted)
+            value = self.field_value(name, wanted)
+            return value.value if self._holds_enum_values and isinstance(value, Enum) else value
         self.check_field(name)
         limits = Range(self._limit(name, wanted.low), self._limit(name, wanted.high))
         require_one_kind(name, {}, limits)
@@ -317,7 +322,8 @@ class Model:
 
     def field_value(self, name: str, value: Any) -> Any:
         """``value`` as the field ``name`` would hold it. Raises ``InvalidValue``."""
-        self.check_field(name)
+        if name not in self.forms:
+            self.check_field(name)
         form = self.forms[name]
         if type(value) is form.cls or any(part.kind in ("any", "unknown") for part in form.below()):
             return value
@@ -372,8 +378,9 @@ def _built(form: Form, name: str, value: Any) -> Any:
         raise _invalid_value(wrong) from None
 
 
-def _is_open_range(wanted: Any) -> bool:
-    return type(wanted) is Range and wanted.low is None and wanted.high is None
+def _check_count(name: str, number: int) -> None:
+    if type(number) is not int or not 0 <= number < 1 << 62:
+        raise InvalidValue(f"{name} must be a non-negative integer, got {number!r:.40}")
 
 
 def known_fields(shape: Shape, plain: Value, is_in_item: bool = False, lacking: Fields = frozenset()) -> Value:

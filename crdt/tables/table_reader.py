@@ -10,12 +10,12 @@ SQLite's result:
 
 from __future__ import annotations
 
-from collections.abc import Collection, Generator, ItemsView, Iterator, Mapping, Sequence, ValuesView
+from collections.abc import Collection, Generator, ItemsView, Iterable, Iterator, Mapping, Sequence, ValuesView
 from contextlib import suppress
 from functools import lru_cache
 from operator import itemgetter
 from types import MappingProxyType
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, TypeAlias
 
 import msgspec
 
@@ -24,7 +24,7 @@ from gossamer.crdt.core.value import Value
 from gossamer.crdt.tables.audit import Audit
 from gossamer.crdt.tables.cells import Cell, cell_or_null
 from gossamer.crdt.tables.described_model import described
-from gossamer.crdt.tables.listing import Listing, Page, unpack_record
+from gossamer.crdt.tables.listing import NO_ROWS, Listing, Page, unpack_record
 from gossamer.crdt.tables.model import Model
 from gossamer.crdt.tables.query import ALL, Query, total
 from gossamer.crdt.tables.reading import ABSENT
@@ -52,11 +52,6 @@ class _Unfit:
 
     def refusal_of(self) -> InvalidValue:
         return self.__refusal
-
-
-class _Answer(NamedTuple):
-    found: Found
-    exceptions: Iterator[tuple[str, Any]]  # those that meet the conditions, each a record or an ``_Unfit``
 
 
 class TableReader:
@@ -159,7 +154,7 @@ class TableReader:
 
     def count(self, audit: Audit, query: Query, written: Written = NOTHING_WRITTEN) -> Steps[int]:
         found, exceptions = yield from self._search(audit, "count", query, None, (), written)
-        return int(found.result) + len([None for _ in exceptions])
+        return found.result + sum(1 for _ in exceptions) if exceptions else found.result  # type: ignore[no-any-return]
 
     def sum(self, audit: Audit, field: str, query: Query, written: Written = NOTHING_WRITTEN) -> Steps[Any]:
         zero = self.model.zero(field)
@@ -223,21 +218,23 @@ class TableReader:
 
     def _search(
         self, audit: Audit, result: Any, query: Query, summed: str | None, checked: Collection[str], written: Written
-    ) -> Steps[_Answer]:
-        fields = query.fields if summed is None else (*query.fields, summed)
+    ) -> Steps[tuple[Found, Iterable[tuple[str, Any]]]]:
+        """Return the answer, and the exceptions that meet the conditions, each a record or an ``_Unfit``."""
         known = written
         if self.described.audited:
-            known = yield from self._known(audit, fields, written, checked)
-        found = yield self._in_columns(result, query, summed, checked, [*known])
-        if not known and not found.doubtful:
-            return _Answer(found, iter(()))
-        return _Answer(found, self._matching(query, fields, _all_exceptions(known, found.doubtful)))
+            known = yield from self._known(audit, _fields_read(query, summed), written, checked)
+        found = yield self._in_columns(result, query, summed, checked, [*known] if known else ())
+        if not known and found.doubtful is NO_ROWS:
+            return found, ()
+        return found, self._matching(query, _fields_read(query, summed), _all_exceptions(known, found.doubtful))
 
     def _in_columns(
-        self, result: Any, query: Query, summed: str | None, checked: Collection[str], without: list[str]
+        self, result: Any, query: Query, summed: str | None, checked: Collection[str], without: Collection[str]
     ) -> Search:
         """Translate a query for the columns, as far as they can answer it."""
         model = self.described
+        if not checked and summed is None and model.needs_no_translation(query):
+            return Search(result, query, None, (), False, without)
         conditions = {}
         withheld = []
         for name, wanted in query.conditions.items():
@@ -268,6 +265,10 @@ class TableReader:
             record = self._candidate(id, plain, fields)
             if query.matches(id, value_of):
                 yield id, record
+
+
+def _fields_read(query: Query, summed: str | None) -> tuple[str, ...]:
+    return query.fields if summed is None else (*query.fields, summed)
 
 
 def _all_exceptions(known: Written, doubtful: Listing) -> Iterator[tuple[str, Value]]:
