@@ -221,6 +221,7 @@ class Catalog:
     def __init__(self, raw: bytes) -> None:
         self.raw = raw
         self._layouts = msgspec.msgpack.decode(raw, type=dict[str, Layout])
+        self.analysed = {key: layout.analysed for key, layout in self._layouts.items()}
         self._lookups: dict[tuple[str, OutlinedModel], Lookup] = {}
 
     def lookup(self, key: str, model: OutlinedModel) -> Lookup:

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 FOLDER = "indexes"
 MODELS = "models"
 LOG_PAGES_MAX = 65_536  # 256 MiB; high, since SQLite would checkpoint on the event loop, and the node uses a thread
+READER_CACHE_BYTES = 8 << 20  # at most, for each connection of another process. Each commit empties it
 _SUFFIXES = ("", "-wal", "-shm")
 _MIRROR_FILES = "*/*.db*"
 
@@ -74,7 +75,9 @@ class IndexFiles:
 
     def connect_reader(self) -> Connection:
         """Open the mirror beside its node. It never waits for a lock, since the node can answer in its place."""
-        return self._connect_existing("ro", timeout=0)
+        connection = self._connect_existing("ro", timeout=0)
+        connection.execute(f"PRAGMA cache_size = {-(READER_CACHE_BYTES >> 10)}")
+        return connection
 
     def _connect_existing(self, mode: str, **options: int) -> Connection:
         from gossamer.crdt.tables.mirror_database import Connection

@@ -95,11 +95,13 @@ class MirrorReader:
             connection.commit()  # it keeps the temporary views
 
     def _new_catalog(self, raw: bytes) -> Catalog:
-        """SQLite reads the statistics of its planner only once. So the connections end, since those may be new."""
-        if self._known is not None:
+        """SQLite reads the statistics of its planner only once. So the connections end when those are new."""
+        catalog = Catalog(raw)
+        known = self._known
+        if known is not None and known[1].analysed != catalog.analysed:
             self.close_idle()
             self._outdated = set(self._connections)
-        return Catalog(raw)
+        return catalog
 
     def _connect(self) -> Connection:
         with _OPENING:
