@@ -221,7 +221,7 @@ class Catalog:
     def __init__(self, raw: bytes) -> None:
         self.raw = raw
         self._layouts = msgspec.msgpack.decode(raw, type=dict[str, Layout])
-        self.analysed = {key: layout.analysed for key, layout in self._layouts.items()}
+        self.statistics = {key: layout.coarse for key, layout in self._layouts.items() if layout.coarse}
         self._lookups: dict[tuple[str, OutlinedModel], Lookup] = {}
 
     def lookup(self, key: str, model: OutlinedModel) -> Lookup:

@@ -29,10 +29,15 @@ from gossamer.crdt.tables.searches import Position
 
 ROWS_TOGETHER = 64  # rows that one statement inserts
 ANALYSED_ROWS = 400  # rows sampled per index for the query planner's statistics, as SQLite's manual suggests
+COARSE_ROWS = 100  # an index with more rows for each value is coarse. SQLite assumes 10
 LOGGED_MAX = 20_000  # ids in the log. A reader that is over half of this behind may have to read all records
 
 Mark = tuple[int, int, str]  # the number of a column, a reason, and an id
 
+_LOAD_STATISTICS = "ANALYZE main.sqlite_master"
+_COARSE_STATISTICS = (
+    f"{1 << 20} {ANALYSED_ROWS} 1"  # the rows that SQLite assumes for a table, those for a value and an id
+)
 _FIRST_CELL = 3  # its place in a row
 _id_of = itemgetter(0)
 _encode = msgspec.msgpack.Encoder().encode
@@ -58,7 +63,7 @@ class Layout(msgspec.Struct, frozen=True, array_like=True):
     marked: frozenset[tuple[int, int]]  # each with a reason that some of its marks have
     naive: frozenset[int]  # those that have times without a zone
     aware: frozenset[int]
-    analysed: int  # a connection that was opened at another value has other statistics
+    coarse: tuple[int, ...]  # a connection that was opened at another value has other statistics
 
 
 class Schema(msgspec.Struct, array_like=True):
@@ -69,6 +74,7 @@ class Schema(msgspec.Struct, array_like=True):
     indexed: list[int] = []
     unfilled: list[int] = []  # their cells and marks are missing in the rows beyond ``Counts.filled_to``
     combined: list[list[int]] = []  # the columns of each index that has several
+    coarse: list[int] = []  # the indexed columns with few distinct values
 
 
 class Counts(msgspec.Struct, array_like=True):
@@ -139,7 +145,7 @@ class MirrorTable:
                 self._marked,
                 frozenset(number for number, (naive, _) in times.items() if naive),
                 frozenset(number for number, (_, aware) in times.items() if aware),
-                self.counts.analysed,
+                tuple(self.schema.coarse),
             )
         return self._layout
 
@@ -169,6 +175,7 @@ class MirrorTable:
         self.database.write(f"DROP INDEX IF EXISTS main.{self._index(f'by{number}')}")
         self.database.write(f"DELETE FROM {self._names.marks} WHERE number = ?", [(number,)])
         self.schema.indexed = [it for it in self.schema.indexed if it != number]
+        self.schema.coarse = [it for it in self.schema.coarse if it != number]
         self.schema.unfilled = [it for it in self.schema.unfilled if it != number]
         for numbers in [it for it in self.schema.combined if number in it]:
             self.database.write(f"DROP INDEX IF EXISTS main.{self._index(_index_name(numbers))}")
@@ -242,14 +249,33 @@ class MirrorTable:
         return name
 
     def analyse(self) -> None:
-        """Renew the statistics by which SQLite plans a query, if the number of rows has doubled or halved."""
+        """Tell SQLite's planner which indexes have few distinct values, if the number of rows has doubled or halved.
+
+        It then prefers another index of a query. With full statistics it would also join through an index where a scan
+        is quicker, since it does not know that scattered rows miss the cache.
+        """
         counts = self.counts
-        if not counts.analysed // 2 <= counts.rows <= 2 * counts.analysed:
-            self.database.write(f"PRAGMA analysis_limit = {ANALYSED_ROWS}")
-            self.database.write(f"ANALYZE {self._names.rows}")
-            counts.analysed = counts.rows
-            self._layout = None
-            self.uncommitted += 1
+        if counts.analysed // 2 <= counts.rows <= 2 * counts.analysed:
+            return
+        counts.analysed = counts.rows
+        self.uncommitted += 1
+        coarse = [number for number in self.schema.indexed if self._is_coarse(number)]
+        if coarse == self.schema.coarse:
+            return
+        write = self.database.write
+        write(_LOAD_STATISTICS)  # the first time, this creates their table
+        write("DELETE FROM main.sqlite_stat1 WHERE tbl = ?", [(self.name,)])
+        rows = [(self.name, f"{self.name}:{_index_name([number])}", _COARSE_STATISTICS) for number in coarse]
+        write("INSERT INTO main.sqlite_stat1 VALUES (?, ?, ?)", rows)
+        write(_LOAD_STATISTICS)
+        self.schema.coarse = coarse
+        self._layout = None
+
+    def _is_coarse(self, number: int) -> bool:
+        sample = f"SELECT c{number} AS cell FROM {self._names.rows} WHERE c{number} IS NOT NULL ORDER BY 1 LIMIT ?"
+        select = f"SELECT count(*), count(DISTINCT cell) FROM ({sample})"
+        ((rows, values),) = self.database.execute(select, (ANALYSED_ROWS,)).fetchall()
+        return bool(rows > COARSE_ROWS * values)
 
     # -- rows ----------------------------------------------------------------------------------------------------------
 
