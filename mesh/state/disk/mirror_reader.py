@@ -98,7 +98,7 @@ class MirrorReader:
         """SQLite reads the statistics of its planner only once. So the connections end when those are new."""
         catalog = Catalog(raw)
         known = self._known
-        if known is not None and known[1].analysed != catalog.analysed:
+        if known is not None and known[1].statistics != catalog.statistics:
             self.close_idle()
             self._outdated = set(self._connections)
         return catalog
