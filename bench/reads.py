@@ -75,12 +75,11 @@ class Lite:
     def __init__(self, path: Path, model: type) -> None:
         self.database = sqlite3.connect(path)
         self._is_nested = model is Nested
+        others = "status, note, address, tags" if self._is_nested else "status, note"
         self.database.executescript(f"""
             PRAGMA journal_mode = WAL;
             CREATE TABLE IF NOT EXISTS customers (_id TEXT PRIMARY KEY, town TEXT);
-            CREATE TABLE IF NOT EXISTS orders (
-                _id TEXT PRIMARY KEY, customer TEXT, at TEXT, cents INT, status, note{", address, tags" * self._is_nested}
-            );
+            CREATE TABLE IF NOT EXISTS orders (_id TEXT PRIMARY KEY, customer TEXT, at TEXT, cents INT, {others});
             CREATE INDEX IF NOT EXISTS by_customer ON orders (customer);
             CREATE INDEX IF NOT EXISTS by_at ON orders (at);
         """)
