@@ -126,7 +126,8 @@ def load(folder: Path, model: type, size: int) -> list[str]:
     customers = {f"c{number}": Customer(f"town {number % 30}") for number in range(size // 20)}
 
     def order(number: int) -> Any:
-        fields = {"customer": f"c{rng.randrange(len(customers))}", "at": START + timedelta(seconds=number)}
+        fields: dict[str, Any] = {"customer": f"c{rng.randrange(len(customers))}"}
+        fields["at"] = START + timedelta(seconds=number)
         fields |= {"cents": rng.randrange(size // 10), "status": "open"}
         if model is Flat:
             return Flat(**fields, note=" ".join(rng.choices(words, k=12)))
@@ -139,7 +140,7 @@ def load(folder: Path, model: type, size: int) -> list[str]:
             "INSERT INTO customers VALUES (?, ?)", [(id, it.town) for id, it in customers.items()]
         )
         node.table("customers", Customer).update(customers)
-        table = node.table("orders", model, index=INDEXED)
+        table: Any = node.table("orders", model, index=INDEXED)
         for start in range(0, size, 2000):
             orders = {ids[number]: order(number) for number in range(start, min(start + 2000, size))}
             table.update(orders)
@@ -158,7 +159,9 @@ def opened(place: str, data: Path) -> Iterator[tuple[Any, Callable[[], float]]]:
         others = []
         if place == "guest":
             host = subprocess.Popen([sys.executable, "-c", HOST, data], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-            running.enter_context(host).stdout.readline()
+            running.enter_context(host)
+            assert host.stdout is not None
+            host.stdout.readline()
             others.append(~host.pid << 3 | 2)  # as clock_getcpuclockid makes it
         client = running.enter_context(Client(data=data, node={"discovery": False}, timeout=600))
         yield client, lambda: time.process_time() + sum(map(time.clock_gettime, others))
