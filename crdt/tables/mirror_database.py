@@ -16,7 +16,9 @@ from typing import Any
 Failure = sqlite3.Error
 FORMAT = 7  # of the file. Raise it when its tables change, or the rules by which cells follow from records
 PARAMETERS_MAX = 999  # SQLite's limit per statement before 3.32
-SHRINKING = "PRAGMA auto_vacuum = FULL"  # a commit returns the space of deleted rows. It must precede the first write
+# These must precede the first write. A commit returns the space of deleted rows. A record of 1 kB makes a row of 2 kB,
+# which would have a page of 4 kB to itself.
+FILE_OPTIONS = "PRAGMA page_size = 8192; PRAGMA auto_vacuum = FULL"
 BACKLOG_BYTES_MAX = 4 << 20  # size of writes that a copy in memory repeats; beyond that, a new copy is quicker
 
 Rows = list[Any]  # the parameters for each run of a statement
@@ -115,7 +117,7 @@ class MirrorDatabase:
         self._version = object()  # is replaced by each write
         self._spare: list[Snapshot] = []  # unused copies of the current version
         self._copies = _Copies()
-        self.execute(SHRINKING)
+        connection.executescript(FILE_OPTIONS)
         if not self.execute("SELECT 1 FROM sqlite_master LIMIT 1").fetchall():
             self.execute(f"PRAGMA user_version = {FORMAT}")
             self.execute(f"CREATE TABLE {NOTES} (name, part, value, PRIMARY KEY (name, part))")

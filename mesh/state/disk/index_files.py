@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 FOLDER = "indexes"
 MODELS = "models"
-LOG_PAGES_MAX = 65_536  # 256 MiB; high, since SQLite would checkpoint on the event loop, and the node uses a thread
+LOG_PAGES_MAX = 32_768  # 256 MiB; high, since SQLite would checkpoint on the event loop, and the node uses a thread
 READER_CACHE_BYTES = 8 << 20  # at most, for each connection of another process. Each commit empties it
 _SUFFIXES = ("", "-wal", "-shm")
 _MIRROR_FILES = "*/*.db*"
@@ -53,7 +53,7 @@ class IndexFiles:
 
     def connect(self, cache_bytes: int) -> Connection:
         """Open or create the mirror."""
-        from gossamer.crdt.tables.mirror_database import SHRINKING, Connection
+        from gossamer.crdt.tables.mirror_database import FILE_OPTIONS, Connection
 
         if not self.mirror.exists():
             self._make_folder()
@@ -61,7 +61,7 @@ class IndexFiles:
             create_private(self.mirror).close()
         connection = Connection(str(self.mirror), timeout=0)  # a checkpoint must not wait for a statement
         self._register(connection)
-        connection.execute(SHRINKING)
+        connection.executescript(FILE_OPTIONS)
         connection.execute("PRAGMA journal_mode = WAL")
         connection.execute("PRAGMA synchronous = NORMAL")  # a power cut may lose the last commits, but breaks nothing
         connection.execute(f"PRAGMA wal_autocheckpoint = {LOG_PAGES_MAX}")
