@@ -6,7 +6,7 @@ program removes is recorded as removed, since a copy that arrives later has it t
 from a map in a list, since its duplicate may be removed before the delete arrives.
 
 Any replica may remove and move elements, since doing that twice changes nothing. Insertions and subtractions would add
-up, so only the author of a copy makes them.
+up, so only the author of a copy makes them. A removal is recorded only by the replica whose program has made it.
 """
 
 from __future__ import annotations
@@ -44,14 +44,14 @@ SETS = ("set", "set-remove-wins")
 Token = Hashable  # identifies an element across copies, in which it has different names
 
 
-def merge(doc: DocumentWriter, copies: list[DefaultCopy]) -> None:
+def merge(doc: DocumentWriter, copies: list[DefaultCopy], is_local: bool) -> None:
     """Make the list, set or text show each element of its copies once. ``copies`` has the oldest first."""
     oldest = copies[0]
     own = next((copy for copy in copies[1:] if copy.actor == doc.actor), None)
     if oldest.kind in SETS:
-        _merge_sets(doc, copies)
+        _merge_sets(doc, copies, is_local)
         return
-    _SequenceMerger(doc, copies).merge()
+    _SequenceMerger(doc, copies).merge(is_local)
     if own is None:
         return
     older_values = [copy.value for copy in copies[: copies.index(own)]]
@@ -139,10 +139,12 @@ def _leaf_paths(entries: dict[str, Value], above: Keys = ()) -> Iterator[Keys]:
             yield (*above, key)
 
 
-def _removed(doc: DocumentWriter, copies: list[DefaultCopy], missing: Iterable[Token]) -> set[Token]:
+def _removed(doc: DocumentWriter, copies: list[DefaultCopy], missing: Iterable[Token], is_local: bool) -> set[Token]:
     """Record the ``missing`` elements and leaves as removed, and return all that are removed.
 
-    The mark has one bit mask for each distinct value of the copies, with a bit for each of ``_removable``.
+    The mark has one bit mask for each distinct value of the copies, with a bit for each of ``_removable``. It does
+    not say which copies it is about. A replica that is catching up may see some that were deleted long ago, and its
+    record would then remove the elements of later ones. So only a change that ``is_local`` is recorded.
     """
     path = mark_of(copies[0].path, "removed")
     mark = doc.find(path, RegisterStore)
@@ -153,7 +155,7 @@ def _removed(doc: DocumentWriter, copies: list[DefaultCopy], missing: Iterable[T
             bits = f"{int.from_bytes(mask):b}"[::-1]
             recorded.update(token for token, bit in zip(tokens_of.get(key, ()), bits, strict=False) if bit == "1")
     removed = recorded.union(missing)
-    if removed != recorded:
+    if is_local and removed != recorded:
         assign(doc, path, {key: _mask(tokens, removed) for key, tokens in tokens_of.items()})
     return removed
 
@@ -163,7 +165,7 @@ def _mask(tokens: list[Token], removed: set[Token]) -> bytes:
     return int("0" + bits, 2).to_bytes(len(bits) // 8 + 1)
 
 
-def _merge_sets(doc: DocumentWriter, copies: list[DefaultCopy]) -> None:
+def _merge_sets(doc: DocumentWriter, copies: list[DefaultCopy], is_local: bool) -> None:
     """Remove the elements that the program has removed, and that a concurrent copy has added again."""
     store = doc.find(copies[0].path, HANDLES[copies[0].kind]._store)  # a handle would show a default that came late
     elements = {
@@ -172,7 +174,7 @@ def _merge_sets(doc: DocumentWriter, copies: list[DefaultCopy]) -> None:
         for token, element in zip(_tokens(copy, copies[0]), copy.elements, strict=True)
     }
     missing = [token for token, element in elements.items() if store is None or not store.has(canonical(element))]
-    removed = _removed(doc, copies, missing)
+    removed = _removed(doc, copies, missing, is_local)
     _discard_elements(doc, copies, [element for token, element in elements.items() if token in removed])
 
 
@@ -210,13 +212,13 @@ class _SequenceMerger:
             self._tokens.update(zip(copy.names(), _tokens(copy, copies[0]), strict=True))
         self._originals = {token: name for name, token in self._tokens.items()}  # the oldest copy comes last, and wins
 
-    def merge(self) -> None:
+    def merge(self, is_local: bool) -> None:
         shown = self._shown()
         missing = [token for token, name in self._originals.items() if name not in shown]
         leaves = list(self._leaves(shown))
         # A revived map has only the writes that have survived its removal, so what it lacks was not deleted.
         deleted = [leaf.token for leaf in leaves if leaf.store is None and self._store.content_of(leaf.name) != REVIVED]
-        removed = _removed(self._doc, self._copies, [*missing, *deleted])
+        removed = _removed(self._doc, self._copies, [*missing, *deleted], is_local)
         for leaf in leaves:
             if leaf.token in removed and self._is_as_copied(leaf):
                 delete(self._doc, Route((*self._handle._path, leaf.name, *leaf.path)))

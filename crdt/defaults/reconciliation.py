@@ -26,6 +26,8 @@ from gossamer.crdt.types.register import RegisterStore
 
 def reconcile(doc: DocumentWriter, is_local: bool) -> None:
     """Repair the stale defaults. If the document's guard raises, the next call continues with the remaining ones."""
+    if is_local:  # a later call still has to record the program's removals
+        doc.stale.defaults.update(dict.fromkeys(doc.stale.defaults, True))
     for group in sorted(doc.stale.defaults):
         with doc.together():
             # Marks come from other members, and one that makes no sense must not stop this replica.
@@ -41,7 +43,7 @@ def reconcile(doc: DocumentWriter, is_local: bool) -> None:
                     elif is_void(mark):
                         duplicates.discard(doc, copies)
                     else:
-                        duplicates.merge(doc, copies)
+                        duplicates.merge(doc, copies, doc.stale.defaults[group])
             for place, mark in _marks(doc, group, "declared"):
                 with suppress(msgspec.DecodeError, CrdtError):
                     default = _decode(mark.mark(doc.actors))

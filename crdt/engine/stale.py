@@ -28,7 +28,8 @@ class Stale:
     def __init__(self) -> None:
         self.indexes: dict[str, DerivedIndex] = {}  # by the key of their table
         self.accepted_times: dict[tuple[str, str], Any] = {}  # by table and field; see ``tables.zones``
-        self.defaults: dict[tuple[str, str], None] = {}  # the groups of marks to reconcile, by their first two keys
+        # The groups of marks to reconcile, by their first two keys. True if a local change is among the causes.
+        self.defaults: dict[tuple[str, str], bool] = {}
         self.item_defaults: dict[str, set[Any]] = {}  # by table; see ``tables.item_marks``
         self.warned_tables: set[str] = set()  # the keys of those that have logged a replaced list item
 
@@ -92,4 +93,4 @@ class Stale:
         affected = ("", second) if type(second) is str else groups.children
         for group in affected:
             if group in groups.children:
-                self.defaults[key, group] = None
+                self.defaults.setdefault((key, group), False)

@@ -4,11 +4,12 @@ from copy import deepcopy
 from itertools import count
 from random import Random
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from gossamer.crdt import Document
-from tests.crdt.models import FIELDS, LIBRARIES, model_with, send, sync
+from tests.crdt.models import FIELDS, LIBRARIES, Item, model_with, send, sync
 
 IDS = ["default", "x", "y"]
 some = settings(max_examples=max(5, settings.default.max_examples // 5))  # each is a long program
@@ -60,6 +61,7 @@ def replicas_of(rng):
 @some
 @given(st.randoms(use_true_random=True), st.booleans())
 @example(Random(433650312), False)  # an assignment repeats the default of a list, from which another removes an item
+@example(Random(520155887), False)  # a newcomer receives a removal from a default that was deleted since
 def test_edits_of_different_fields_stay_and_deletes_and_writes_win(rng, by_snapshot):
     replicas = replicas_of(rng)
     names = replicas[-1].names
@@ -84,6 +86,30 @@ def test_edits_of_different_fields_stay_and_deletes_and_writes_win(rng, by_snaps
         sync(newcomer.doc, *(replica.doc for replica in replicas), by_snapshot=by_snapshot)
         for replica in (*replicas, newcomer):
             assert replica.read() == {id: {name: expected[id][name] for name in replica.names} for id in expected}
+
+
+@pytest.mark.parametrize(
+    ("name", "emptied", "edited"),
+    [
+        ("tags", set(), {-1}),
+        ("steps", [], [-1, -2]),
+        ("note", "", "to do it"),
+        ("votes", 0, 6),
+        ("groups", {}, {"b": [0, 1]}),
+        ("items", [], [Item("tea", 2, "cup")]),
+    ],
+)
+def test_a_newcomer_does_not_repeat_a_removal_from_an_earlier_record_with_the_id(name, emptied, edited):
+    server, newcomer = (Replica(actor, "dataclasses", ("title", name)) for actor in "sn")
+    with server.table.edit("default") as record:
+        setattr(record, name, emptied)
+    del server.table["default"]
+    older = model_with("dataclasses", ("title",))
+    server.doc.table("t", older)["default"] = older()
+    with server.table.edit("default") as record:
+        setattr(record, name, deepcopy(edited))
+    sync(server.doc, newcomer.doc)
+    assert getattr(server.table["default"], name) == edited
 
 
 @some
