@@ -62,6 +62,16 @@ class DefaultCopy(msgspec.Struct, array_like=True):
         """The name of each element."""
         return [(self.actor, seq, offset) for seq, count in self.runs for offset in range(count)]
 
+    def element(self, name: Name) -> Value:
+        """The value that was written as the element ``name``, or None if that is not from this copy."""
+        actor, seq, offset = name
+        start = 0
+        for run_seq, count in self.runs:
+            if (actor, seq) == (self.actor, run_seq) and offset < count:
+                return self.elements[start + offset]
+            start += max(count, 0)
+        return None
+
 
 def expand(doc: DocumentWriter, path: Keys, kind: str, value: Value) -> None:
     """Replace what is at ``path`` with an object of that kind and value."""
@@ -148,6 +158,12 @@ def copies_in(doc: DocumentWriter, mark: RegisterStore) -> list[DefaultCopy]:
             if copy.is_sound:
                 copies.append(copy)
     return [copy for copy in copies if (copy.path, copy.kind) == (copies[0].path, copies[0].kind)]
+
+
+def copies_at(doc: DocumentWriter, path: Keys) -> list[DefaultCopy]:
+    """Return the copies in the object at ``path``, oldest first."""
+    mark = doc.find(mark_of(path, "copies"), RegisterStore)
+    return [] if mark is None else copies_in(doc, mark)
 
 
 def is_void(mark: RegisterStore) -> bool:

@@ -7,6 +7,9 @@ from a map in a list, since its duplicate may be removed before the delete arriv
 
 Any replica may remove and move elements, since doing that twice changes nothing. Insertions and subtractions would add
 up, so only the author of a copy makes them. A removal is recorded only by the replica whose program has made it.
+
+The copy to which a replica carries edits may itself be withdrawn meanwhile, in favour of a still older one. So the
+replica notes that copy in a mark, and then carries what has survived there once more.
 """
 
 from __future__ import annotations
@@ -44,6 +47,14 @@ SETS = ("set", "set-remove-wins")
 Token = Hashable  # identifies an element across copies, in which it has different names
 
 
+class _Target(msgspec.Struct, array_like=True):
+    """The copy to which edits were carried, as stored in a mark."""
+
+    actor: str
+    runs: list[tuple[int, int]]
+    value_key: str
+
+
 def merge(doc: DocumentWriter, copies: list[DefaultCopy], is_local: bool) -> None:
     """Make the list, set or text show each element of its copies once. ``copies`` has the oldest first."""
     oldest = copies[0]
@@ -57,6 +68,12 @@ def merge(doc: DocumentWriter, copies: list[DefaultCopy], is_local: bool) -> Non
     older_values = [copy.value for copy in copies[: copies.index(own)]]
     if own.kind == "text" or own.value in older_values:
         _withdraw(doc, own)
+
+
+def carry_removals(doc: DocumentWriter, source: Keys, copies: list[DefaultCopy]) -> None:
+    """Remove from ``copies`` the elements that are recorded as removed from the same value at ``source``."""
+    _removed(doc, copies, _recorded(doc, source, _tokens_by_value(copies)), is_local=True)
+    merge(doc, copies, is_local=True)
 
 
 def merge_maps(doc: DocumentWriter, copies: list[DefaultCopy]) -> None:
@@ -146,18 +163,27 @@ def _removed(doc: DocumentWriter, copies: list[DefaultCopy], missing: Iterable[T
     not say which copies it is about. A replica that is catching up may see some that were deleted long ago, and its
     record would then remove the elements of later ones. So only a change that ``is_local`` is recorded.
     """
-    path = mark_of(copies[0].path, "removed")
-    mark = doc.find(path, RegisterStore)
-    tokens_of = {key_for(copy.value): _removable(copy, copies[0]) for copy in copies}
+    tokens_of = _tokens_by_value(copies)
+    recorded = _recorded(doc, copies[0].path, tokens_of)
+    removed = recorded.union(missing)
+    if is_local and removed != recorded:
+        masks = {key: _mask(tokens, removed) for key, tokens in tokens_of.items()}
+        assign(doc, mark_of(copies[0].path, "removed"), masks)
+    return removed
+
+
+def _tokens_by_value(copies: list[DefaultCopy]) -> dict[str, list[Token]]:
+    return {key_for(copy.value): _removable(copy, copies[0]) for copy in copies}
+
+
+def _recorded(doc: DocumentWriter, path: Keys, tokens_of: dict[str, list[Token]]) -> set[Token]:
+    mark = doc.find(mark_of(path, "removed"), RegisterStore)
     recorded: set[Token] = set()
     for _, _, raw in () if mark is None else mark.writes:
         for key, mask in _decode_masks(raw).items():
             bits = f"{int.from_bytes(mask):b}"[::-1]
             recorded.update(token for token, bit in zip(tokens_of.get(key, ()), bits, strict=False) if bit == "1")
-    removed = recorded.union(missing)
-    if is_local and removed != recorded:
-        assign(doc, path, {key: _mask(tokens, removed) for key, tokens in tokens_of.items()})
-    return removed
+    return recorded
 
 
 def _mask(tokens: list[Token], removed: set[Token]) -> bytes:
@@ -222,17 +248,46 @@ class _SequenceMerger:
         for leaf in leaves:
             if leaf.token in removed and self._is_as_copied(leaf):
                 delete(self._doc, Route((*self._handle._path, leaf.name, *leaf.path)))
+        for target in list(self._withdrawn_targets()):
+            self._carry_again(target, removed)
         for copy in self._copies[1:]:
             originals = {name: self._originals[self._tokens[name]] for name in copy.names()}
             # From the name of each duplicate to the name of its original.
             duplicates = {name: original for name, original in originals.items() if original != name}
-            if copy.kind == "list" and not shown.keys().isdisjoint(duplicates):
-                self._move_elements(copy, duplicates)
-                duplicates = self._carry_edits(copy, duplicates, removed)
+            if copy.kind == "list":
+                if not shown.keys().isdisjoint(duplicates):
+                    self._move_elements(copy, duplicates)
+                duplicates = self._carry_edits(copy, duplicates, removed, copy.actor == self._doc.actor)
             elif copy.kind == "text" and copy.actor == self._doc.actor and duplicates and shown:
                 self._move_letters(copy, duplicates)
             self.erase(duplicates)
         self.erase([name for token, name in self._originals.items() if token in removed and name in shown])
+
+    def _withdrawn_targets(self) -> Iterator[_Target]:
+        """Yield the copies to which this replica has carried edits, and that are gone. Their marks are removed."""
+        path = mark_of(self._handle._path, "carried")
+        marks = self._doc.find(path, MapStore)
+        present = [(copy.actor, copy.runs) for copy in self._copies]
+        for key in () if marks is None else marks.live_keys():
+            mark = marks.child(key, RegisterStore)
+            own = [raw for dot, _, raw in (() if mark is None else mark.writes) if dot & INDEX_MASK == self._doc.index]
+            for target in map(_decode_target, own):
+                if (target.actor, target.runs) not in present:
+                    withdraw(self._doc, (*path, key))
+                    yield target
+
+    def _carry_again(self, target: _Target, removed: set[Token]) -> None:
+        """Carry the edits that the author of a withdrawn copy had not seen."""
+        twin = next((copy for copy in self._copies if key_for(copy.value) == target.value_key), None)
+        if twin is None or target.actor not in self._doc.actors.indices:
+            return
+        copy = msgspec.structs.replace(twin, actor=target.actor, runs=target.runs)
+        if not copy.is_sound:
+            return
+        tokens = dict(zip(copy.names(), _tokens(copy, self._copies[0]), strict=True))
+        self._tokens.update(tokens)
+        duplicates = {name: self._originals[token] for name, token in tokens.items()}
+        self.erase(self._carry_edits(copy, duplicates, removed, is_responsible=True))
 
     def _leaves(self, shown: Collection[Name]) -> Iterator[_Leaf]:
         """Yield the leaves of the visible maps in all copies."""
@@ -294,21 +349,38 @@ class _SequenceMerger:
             target = len(shown) if original is None else self._index(original)
             self._handle.move(source, target - 1 if source < target else target)
 
-    def _carry_edits(self, copy: DefaultCopy, duplicates: dict[Name, Name], removed: set[Token]) -> dict[Name, Name]:
-        """Repeat the edits of the maps in ``copy`` on their originals. Return the duplicates that may be removed."""
+    def _carry_edits(
+        self, copy: DefaultCopy, duplicates: dict[Name, Name], removed: set[Token], is_responsible: bool
+    ) -> dict[Name, Name]:
+        """Repeat the edits of the maps in ``copy`` on their originals. Return the duplicates that may be removed.
+
+        Only the one replica that ``is_responsible`` for the copy repeats the edits that would add up.
+        """
+        first = self._doc.upcoming
         shown = self._shown()
         spare = dict(duplicates)
         for name, initial in zip(copy.names(), copy.elements, strict=True):
-            if type(initial) is not dict or name not in shown or duplicates.get(name) not in shown:
+            if type(initial) is not dict or duplicates.get(name) not in shown:
+                continue
+            # Another replica may have removed the duplicate before it received its author's later edits.
+            if name not in shown and not is_responsible:
                 continue
             # A deleted leaf that is there was written again, which is an edit even if it has its initial value.
             deleted = {path for path in _leaf_paths(initial) if (self._tokens[name], path) in removed}
             try:
                 with self._doc.together():
-                    original = self._handle.map(shown[duplicates[name]])
-                    _carry(original, _without(initial, deleted), self._handle.map(shown[name]))
-            except TypeClash:  # an edit of anything but a register cannot be repeated
+                    if not self._doc.carry_parts(copy, name, duplicates[name], is_responsible):
+                        del spare[name]
+                    elif name in shown:
+                        original = self._handle.map(shown[duplicates[name]])
+                        edited = Map(self._doc, Route((*self._handle._path, name)))
+                        _carry(original, _without(initial, deleted), edited)
+            except TypeClash:  # outside a table, an edit of anything but a register cannot be repeated
                 del spare[name]
+        oldest = self._copies[0]
+        if self._doc.upcoming != first and oldest.actor != self._doc.actor:
+            target = [oldest.actor, [list(run) for run in oldest.runs], key_for(oldest.value)]
+            assign(self._doc, (*mark_of(oldest.path, "carried"), key_for(oldest.actor)), target)
         return spare
 
     def _move_letters(self, copy: DefaultCopy, duplicates: dict[Name, Name]) -> None:
@@ -347,4 +419,5 @@ def _carry(original: Map, initial: dict[str, Value], edited: Map) -> None:
             original[key] = edited.register(key).value
 
 
+_decode_target = msgspec.msgpack.Decoder(_Target).decode
 _decode_masks = msgspec.msgpack.Decoder(dict[str, bytes]).decode

@@ -1,7 +1,7 @@
 """The paths of marks: hidden registers that record what has happened to a default, and replicate with the data.
 
-A default has up to three. "declared" records whether it was replaced, "copies" which operations expanded it, and
-"removed" which of its elements the program has removed.
+A default has up to four. "declared" records whether it was replaced, "copies" which operations expanded it,
+"removed" which of its elements the program has removed, and "carried" to which copy the edits of another were moved.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from gossamer.crdt.types.map import Delete, MapStore
 from gossamer.crdt.types.register import RegisterStore
 
 Keys: TypeAlias = tuple[Any, ...]  # a path that goes through maps only
-Section: TypeAlias = Literal["declared", "copies", "removed"]
+Section: TypeAlias = Literal["declared", "copies", "removed", "carried"]
 
 
 def group_of(path: Keys) -> Keys:

@@ -17,7 +17,7 @@ from typing import Any, Final
 from gossamer.crdt.core.actors import ActorTable
 from gossamer.crdt.core.causal import Store
 from gossamer.crdt.core.errors import ObjectRemoved, TypeClash
-from gossamer.crdt.core.path import Path, Step, as_keys, below
+from gossamer.crdt.core.path import Name, Path, Step, as_keys, below
 from gossamer.crdt.core.value import Value
 from gossamer.crdt.engine.retirement import Root
 from gossamer.crdt.sequence.nested import ListStore
@@ -29,7 +29,7 @@ class Tree:
     """The lowest layer of a ``Document``: its objects, nested in maps and lists.
 
     Internal: ``actors``, ``on_access``, ``shown_path``, ``value_at``, ``find``, ``target``, ``expand``,
-    ``excess``, ``has_emptied``, ``holders``, ``settle``.
+    ``carry_parts``, ``excess``, ``has_emptied``, ``holders``, ``settle``.
     """
 
     def __init__(self) -> None:
@@ -125,6 +125,10 @@ class Tree:
 
     def expand(self, path: tuple[Step, ...], kind: str, value: Value) -> None:
         """Replace what is at ``path`` with an object of that kind which shows ``value``."""
+        raise NotImplementedError
+
+    def carry_parts(self, copy: Any, duplicate: Name, original: Name, is_responsible: bool) -> bool:
+        """Move what a table has edited in a duplicate item to its original. See ``tables.item_copies``."""
         raise NotImplementedError
 
     def excess(self, path: tuple[Step, ...]) -> int:

@@ -20,7 +20,7 @@ from gossamer.crdt.core.value import Value, canonical
 from gossamer.crdt.defaults.marks import Keys
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.sequence.nested import ListStore
-from gossamer.crdt.tables.item_marks import LACKS, gain_field, without_lacking
+from gossamer.crdt.tables.item_marks import LACKS, copy_initial_field, gain_field, without_lacking
 from gossamer.crdt.tables.matching import Matches, field_of, match_by, match_items, without_renamed
 from gossamer.crdt.tables.merging import merged_value, rebased_list
 from gossamer.crdt.tables.model import Sources
@@ -188,6 +188,8 @@ def _edit_item(item: Map, shape: Shape, old: dict[str, Value], new: dict[str, Va
         if (key in old and is_same(old[key], value)) or (key == LACKS and shape.fields):
             continue
         kind = shape.at(key).kind_for(value)
+        if key in shape.fields and kind not in ("register", "map") and shape.at(key).kind_for(old.get(key)) == kind:
+            copy_initial_field(cast("DocumentWriter", item._doc), item._at(key), kind)
         store = item._shown(key)
         is_converted = store is not None and store.kind != kind
         if is_converted:

@@ -7,7 +7,7 @@ a mark, and an item that gains a field gets one of its own as well. An item has 
 An item without a mark was written by 0.8, or through a plain map. All that it lacks counts as empty.
 
 ``defaults`` and ``fill`` store a list as one value, whose items are *whole*: they have their empty fields too. Those
-need no marks until the first edit expands the list.
+need no marks until the first edit expands the list. ``item_copies`` merges their fields if several replicas do that.
 
 Plain values have no place for marks. So an item that lacks a field lists it under the key ``LACKS``, provided that the
 table was opened with a model that has a default for it (``watch_defaults``). Other items are read as they are stored.
@@ -25,11 +25,12 @@ import msgspec
 from gossamer.crdt.core.marks import PARTS, TABLE_MARKS, key_for
 from gossamer.crdt.core.path import Name, Route, below
 from gossamer.crdt.core.value import Value
-from gossamer.crdt.defaults.copies import excess, mark_map_copy
-from gossamer.crdt.defaults.marks import Keys, mark_of
+from gossamer.crdt.defaults.copies import copies_at, excess, mark_map_copy
+from gossamer.crdt.defaults.marks import Keys, mark_of, shown_at
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.tables.shape import ItemDefault, Shape
 from gossamer.crdt.types.map import MapStore, delete
+from gossamer.crdt.types.placeholders import EMPTY
 from gossamer.crdt.types.register import RegisterStore, assign
 
 ITEMS = "items"
@@ -82,6 +83,12 @@ def has_items(plain: Value) -> bool:
 
 def is_stored(item: dict[str, Value], field: Keys) -> bool:
     return field[-1] in _map_at(item, field[:-1])
+
+
+def value_at(value: Value, path: Keys) -> Value:
+    for key in path:
+        value = value.get(key) if type(value) is dict else None
+    return value
 
 
 def fields_below(fields: Fields, key: str) -> Fields:
@@ -159,13 +166,43 @@ class ItemMarks:
         if not removed:
             return
         for name in removed:
-            for field in sorted(self._read(_item_key(name)) or ()):
-                delete(self._doc, mark_of(self._route(path, name, field), "copies"))
-                delete(self._doc, mark_of(self._route(path, name, field), "removed"))
-            self._write(_item_key(name), None)
+            self.forget_item(path, name)
         unused = {name[:2] for name in removed} - {name[:2] for name in kept}
         for actor, seq in sorted(unused):
             self._write(_insertion_key((actor, seq, 0)), None)
+
+    def forget_item(self, path: Keys, name: Name) -> None:
+        """Delete the marks that an item does not share with the others of its insertion."""
+        for field in sorted(self._marked(name) or ()):
+            delete(self._doc, mark_of(self._route(path, name, field), "copies"))
+            delete(self._doc, mark_of(self._route(path, name, field), "removed"))
+        self._write(_item_key(name), None)
+
+    def copy_initial(self, path: Keys, name: Name, field: Keys, kind: str) -> None:
+        """Prepare the first edit of a field that is still as it was in a list that was one value.
+
+        That did not know the types of the fields. The value is stored again as a copy (``defaults.copies``), so that it
+        counts once if several replicas do that, and so that the edit can be told from it.
+        """
+        place = self._route(path, name, field)
+        store = shown_at(self._doc, place)
+        if store is None or store.kind not in ("register", "list") or field not in (self._marked(name) or ()):
+            return
+        if store.kind == kind and (copies_at(self._doc, place) or not self._has_initial(path, name, field)):
+            return
+        value = store.value(self._doc.actors)
+        if value and type(value) is type(EMPTY[kind]):
+            self._doc.expand(place, kind, value)
+
+    def _has_initial(self, path: Keys, name: Name, field: Keys) -> bool:
+        copies = copies_at(self._doc, (*self._record, *path))
+        return any(value_at(copy.element(name), field) for copy in copies)
+
+    def add(self, name: Name, fields: Fields) -> None:
+        """Give an item further fields."""
+        if fields:
+            own = self._read(_item_key(name)) or frozenset()
+            self._write(_item_key(name), own | fields)
 
     def gain(self, path: Keys, name: Name, field: Keys, shape: Shape, shown: Value) -> None:
         """Prepare an edit of a field. If the item lacks it, store the default that the program was ``shown``."""
@@ -178,8 +215,7 @@ class ItemMarks:
         if parent is None or all(store.is_bottom() for store in parent.at(field[-1])):
             self._expand(place, shape, shown)
             gained.update((*field, *inner) for inner in shape.part_paths)
-        own = self._read(_item_key(name)) or frozenset()
-        self._write(_item_key(name), own | gained)
+        self.add(name, frozenset(gained))
 
     def _expand(self, place: Keys, shape: Shape, default: Value) -> None:
         """Store a default as copies (``defaults.copies``), so that it counts once if several replicas do that."""
@@ -221,9 +257,19 @@ class ItemMarks:
 
 def gain_field(doc: DocumentWriter, place: Keys, shape: Shape, shown: Value) -> None:
     """``ItemMarks.gain`` for the field at ``place``, which is a whole path through one list."""
-    key, id, *steps = place
+    ItemMarks(doc, *place[:2]).gain(*_split_at_item(place), shape, shown)
+
+
+def copy_initial_field(doc: DocumentWriter, place: Keys, kind: str) -> None:
+    """``ItemMarks.copy_initial`` for the field at ``place``, which is a whole path through one list."""
+    ItemMarks(doc, *place[:2]).copy_initial(*_split_at_item(place), kind)
+
+
+def _split_at_item(place: Keys) -> tuple[Keys, Name, Keys]:
+    """The path of the list in its record, the name of the item, and the path in that."""
+    steps = tuple(place[2:])
     at = next(index for index, step in enumerate(steps) if type(step) is not str)
-    ItemMarks(doc, key, id).gain(tuple(steps[:at]), steps[at], tuple(steps[at + 1 :]), shape, shown)
+    return steps[:at], steps[at], steps[at + 1 :]
 
 
 def _insertion_key(name: Name) -> str:

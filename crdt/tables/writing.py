@@ -23,7 +23,7 @@ from gossamer.crdt.defaults.marks import Keys, group_of, mark_of, shown_at
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.sequence.nested import ListStore
 from gossamer.crdt.tables.edits import EditOrigin, ListAsRead, edit_list, edit_object, is_equal, is_same
-from gossamer.crdt.tables.item_marks import LACKS, Fields, ItemMarks, split_lacking, without_lacking
+from gossamer.crdt.tables.item_marks import LACKS, Fields, ItemMarks, split_lacking, value_at, without_lacking
 from gossamer.crdt.tables.purging import purge_fields
 from gossamer.crdt.tables.reading import ABSENT, CHANGED, StoredRecord
 from gossamer.crdt.tables.shape import REGISTER, Shape
@@ -56,7 +56,7 @@ def remove_remnants(doc: DocumentWriter, key: str, id: str, *, is_replaced: bool
         purge_fields(doc, key, id)
     delete(doc, (TABLE_MARKS + key, PARTS, id))
     delete(doc, (TABLE_MARKS + key, CHANGED, id))
-    for section in ("copies", "removed"):
+    for section in ("copies", "removed", "carried"):
         delete(doc, (*group_of((key, id)), section))
 
 
@@ -263,13 +263,13 @@ class RecordWriter:
         # Plain values have no names by which an edit could find them, so it matches them as a save does.
         is_copy = self._origin.copy is not None and shape.entries is not None
         read = self._read if is_copy else self._origin.stored
-        values = _value_at(read.value, path)
+        values = value_at(read.value, path)
         sources = self._origin.sources
         # Only an ``edit`` has sources. All other writes have only the values of the items.
         on_replaced = None if sources is None else partial(self._warn_of_replaced_item, path)
         if type(values) is not list:
             return ListAsRead(default, sources=sources, on_replaced=on_replaced)
-        current = _value_at(self._origin.current, path)
+        current = value_at(self._origin.current, path)
         names = read.item_names.get(path)
         return ListAsRead(values, names, sources, current if type(current) is list else None, on_replaced, is_copy)
 
@@ -414,12 +414,6 @@ def _removed_parts(shape: Shape, base: Value, current: Value, above: Keys = ()) 
             yield (*above, key)
         elif kind == "map":
             yield from _removed_parts(field, value, current[key], (*above, key))
-
-
-def _value_at(value: Value, path: Keys) -> Value:
-    for key in path:
-        value = value.get(key) if type(value) is dict else None
-    return value
 
 
 def _can_vanish(shape: Shape, fields: dict[str, Value]) -> bool:

@@ -9,6 +9,7 @@ import pytest
 
 from gossamer.crdt import Counter, Document, Text
 from tests import inside
+from tests.crdt import models
 
 
 @dataclass
@@ -306,6 +307,72 @@ def test_concurrent_first_edits_of_a_list_that_is_one_value_keep_its_defaults(wr
     for doc in docs:
         lines = sorted(doc.table("orders", Order)["o"].lines, key=lambda line: line.id)
         assert lines == [Line("a", tags=[]), Line("b", tags=[]), Line("jam"), Line("tea")]
+
+
+def edit_first_line(order, name, how, word):
+    """One of the edits of a field, whose results add up in any order. Each ``word`` is used once."""
+    line = order.lines[0]
+    match name, how:
+        case "price", _:
+            order.lines[1].price = 9
+        case "tags", "add":
+            line.tags.append(word)
+        case "tags", "remove":
+            line.tags = [tag for tag in line.tags if tag != "new"]
+        case "sizes", "add":
+            line.sizes.add(word)
+        case "sizes", "remove":
+            line.sizes.discard("m")
+        case "extras", "add":
+            line.extras[word] = 2
+        case "extras", "remove":
+            line.extras.pop("bag", None)
+        case "note", "add":
+            line.note += f" {word}"
+        case "note", "remove":
+            line.note = line.note.replace("todo", "")
+        case "count", _:
+            line.count += 1 if how == "add" else -5
+        case "stock", "add":
+            line.stock.bins.append(ord(word))
+            line.stock.shelf = "mid"
+        case "stock", "remove":
+            line.stock.left -= 3
+        case "spare", "add":
+            line.spare.bins.append(ord(word))
+        case "spare", "remove":
+            line.spare.bins = [number for number in line.spare.bins if number != 1]
+
+
+def unordered(order):
+    for line in order.lines:
+        line.note = " ".join(sorted(line.note.split()))
+        for items in (line.tags, line.stock.bins, line.spare.bins):
+            items.sort()
+    return asdict(order)
+
+
+@pytest.mark.parametrize("seed", [*range(30), 59])  # in 59, a key is deleted before its weak write arrives
+@pytest.mark.parametrize("model", [OldOrder, Order])
+def test_concurrent_first_edits_of_the_items_of_a_default_all_count(model, seed):
+    rng = Random(seed)
+    docs = [Document(name, lambda: 1_800_000_000_000) for name in rng.sample("abc", rng.randint(2, 3))]
+    expected = Order([Line("tea"), Line("jam")])
+    default = deepcopy(expected) if model is Order else OldOrder([OldLine("tea"), OldLine("jam")])
+    docs[0].table("orders", model).defaults({"o": default})
+    sync(*docs)
+    names = ["price", *rng.sample(sorted(EMPTIED), 2)]
+    words = iter("ABCDEFGHIJKLMNOPQR")
+    for _ in range(2):  # the second time, the list is expanded, but maybe not the field
+        for doc in docs:
+            for _ in range(rng.randint(1, 3)):
+                edit = rng.choice(names), rng.choice(["add", "remove"]), next(words)
+                with doc.table("orders", Order).edit("o") as order:
+                    edit_first_line(order, *edit)
+                edit_first_line(expected, *edit)
+        models.sync(*rng.sample(docs, len(docs)), by_snapshot=rng.random() < 0.5)
+        for doc in docs:
+            assert unordered(doc.table("orders", Order)["o"]) == unordered(deepcopy(expected))
 
 
 def test_an_item_of_a_plain_map_shows_what_it_lacks_as_empty():
