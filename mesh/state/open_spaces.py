@@ -310,6 +310,9 @@ class OpenSpaces:
         if not was_ready(services.storage, replica.name):
             store_ready(services.journal, replica.name)
 
+    def follow_pending(self, replica: Replica) -> None:
+        self.pending.follow(replica)
+
     def awaits_repair(self, replica: Replica) -> bool:
         return self._holders.awaits_repair(replica)
 
