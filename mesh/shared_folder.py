@@ -10,8 +10,8 @@ import asyncio
 import atexit
 import os
 import weakref
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, AsyncExitStack, nullcontext
+from collections.abc import Iterator, Mapping
+from contextlib import AsyncExitStack
 from functools import partial
 from importlib import import_module
 from os import PathLike
@@ -19,16 +19,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from gossamer.mesh.base.errors import DataOfAnotherMesh
-from gossamer.mesh.base.pinned_path import PinnedPath
 from gossamer.mesh.base.secret_file import given_secret
-from gossamer.mesh.base.simulated_process import SIMULATED
-from gossamer.mesh.control import data_directories
+from gossamer.mesh.base.simulated_process import own_directories
 from gossamer.mesh.control.client import folder_locks
 from gossamer.mesh.control.client.background import IMPORTING, PerProcess, SharedThread
 from gossamer.mesh.control.client.errors import MeshUnreachable
 from gossamer.mesh.control.client.failover import Memory
 from gossamer.mesh.control.client.folder_connection import FolderConnection
 from gossamer.mesh.control.client.local_node import Admission, ask_directory
+from gossamer.mesh.control.data_directories import START_LOCK
+from gossamer.mesh.control.turn_lock import pinned
 from gossamer.mesh.core.blocking import Blocking
 from gossamer.transport.base import Env, StorageInUse
 from gossamer.transport.mesh_keys import admission, spelled
@@ -50,9 +50,6 @@ class _Host:
         self.clients = 0  # the node stops when the last one leaves
         self.connections: weakref.WeakSet[FolderConnection] = weakref.WeakSet()
         self.has_ended = False  # with the program
-        self.edits = folder_locks.EditLock()
-        self.published: Admission | None = None  # for other simulated processes, which have no socket to ask at
-        self.starting: HostedNode | None = None  # for them too, since they have no file locks
         self._turn = asyncio.Lock()  # for one start or stop at a time
         self._node: HostedNode | None = None
         self._running = AsyncExitStack()
@@ -67,26 +64,20 @@ class _Host:
                 return None
             return await self._node._admission_for_clients()
 
-    async def start(self, node: HostedNode, directory: Path | None) -> bool:
-        """``directory`` has the file locks, and is None in the simulator."""
+    async def start(self, node: HostedNode, directory: Path) -> bool:
         async with self._turn, AsyncExitStack() as running:
             if self._node is not None:
                 return True
             if self.has_ended or not self.clients:
                 return False
             try:
-                if directory is not None:
-                    running.enter_context(folder_locks.hosting(directory))
-                self.starting = node
-                with nullcontext() if directory is None else folder_locks.starting(directory):
+                running.enter_context(folder_locks.hosting(directory))
+                with folder_locks.starting(directory):
                     await running.enter_async_context(node)
                 running.push_async_callback(node._finish_commands)
             except (BlockingIOError, StorageInUse):
                 return False
-            finally:
-                self.starting = None
-            if SIMULATED.get() is not None:
-                self.published = await node._admission_for_clients()
+            running.enter_context(own_directories().announcing(directory, await node._admission_for_clients()))
             self._node = node
             self._running = running.pop_all()
             return True
@@ -98,7 +89,6 @@ class _Host:
 
     async def _stop(self) -> None:
         self._node = None
-        self.published = None
         await self._running.aclose()
 
 
@@ -156,8 +146,7 @@ class SharedFolder:
             self._has_secret = self._options["secret"] is not None
         else:
             self._has_secret = _new_node(data, self._options)._secret is not None
-        given = Path(data).expanduser()
-        self._path: Callable[[], Path] = PinnedPath(given) if SIMULATED.get() is None else lambda: given
+        self.path = pinned(own_directories(), Path(data).expanduser())
         self._joined: tuple[_Hosts, _Host] | None = None
 
     def __copy__(self) -> SharedFolder:
@@ -171,13 +160,13 @@ class SharedFolder:
         connection = FolderConnection(self, timeout_s, memory)
         hosts = _HOSTS.get()
         hosts.get().farewell = hosts.end
-        host = hosts.host_of(self._key())
+        host = hosts.host_of(self.key())
         with hosts.lock:
             if self._joined != (hosts, host):
                 self._joined = hosts, host
                 host.clients += 1
             host.connections.add(connection)
-        if SIMULATED.get() is None:
+        if connection.env.directories.are_real:
             hosts.get().call_later(STANDBY_AFTER_S, hosts.prepare_takeover)
         return connection
 
@@ -197,15 +186,13 @@ class SharedFolder:
             hosts, host = self._joined
             if (own := await hosts.get().call(host.admission)) is not None:
                 return own
-        if SIMULATED.get() is not None:
-            for neighbour in self._neighbours():
-                if neighbour.published is not None:
-                    return neighbour.published
+        found = await env.directories.find_host(self.path(), lambda path: offloaded(env, partial(ask_directory, path)))
+        if found is None:
             raise MeshUnreachable(
-                f"another node uses the data directory {self._path()}. In the simulator, only clients with node=True "
+                f"another node uses the data directory {self.path()}. In the simulator, only clients with node=True "
                 "share a directory: use such a client there too, or connect this one with join=…"
             )
-        return await offloaded(env, partial(ask_directory, self._path()))
+        return found
 
     async def start(self, *, is_takeover: bool) -> bool:
         if self._joined is None:
@@ -215,46 +202,32 @@ class SharedFolder:
 
         async def start_node() -> bool:
             """On the host's thread, since importing a node would block the program's event loop."""
-            if SIMULATED.get() is None:
+            if own_directories().are_real:
                 _import_node()
-            node = _new_node(self._path(), self._options)
+            node = _new_node(self.path(), self._options)
             node.is_takeover = is_takeover
             node._blocking = Blocking(node, thread)  # for ``Node.running``
             thread.grace_s = max(thread.grace_s, node._config.grace_s)
-            return await host.start(node, self.real_directory())
+            return await host.start(node, self.path())
 
         return await thread.call(start_node)
 
-    def real_directory(self) -> Path | None:
-        return self._path() if SIMULATED.get() is None else None
-
     def is_starting(self) -> bool:
-        if SIMULATED.get() is None:
-            return data_directories.is_starting(self._path())
-        hosts = [*self._neighbours(), _HOSTS.get().host_of(self._key())]
-        return any(host.starting is not None and host.starting._storage is not None for host in hosts)
+        return own_directories().is_locked(self.path() / START_LOCK)
 
     def check(self, running: Admission) -> None:
         mesh = running.mesh
         if self._options.get("mesh", mesh.name) != mesh.name:
-            raise DataOfAnotherMesh(str(self._path()), mesh.name, self._options["mesh"])
+            raise DataOfAnotherMesh(str(self.path()), mesh.name, self._options["mesh"])
         if self._has_secret and mesh.id == admission(mesh.name, secret=None, open=True).id:
             raise ValueError(
-                f"the node of {self._path()} runs without a secret, and would share this client's writes with other "
+                f"the node of {self.path()} runs without a secret, and would share this client's writes with other "
                 "such nodes: stop the process that has no secret. Nothing was written"
             )
 
-    def editing(self, timeout_s: float) -> AbstractContextManager[None]:
-        """Return a block that excludes the edits of all other threads and processes."""
-        directory = self._path() if SIMULATED.get() is None else lambda: [host.edits for host in self._neighbours()]
-        return _HOSTS.get().host_of(self._key()).edits.held(directory, timeout_s)
-
-    def _neighbours(self) -> list[_Host]:
-        """Return this directory's host in each other simulated process of the machine."""
-        return [hosts.host_of(self._key()) for hosts in _HOSTS.of_neighbours()]
-
-    def _key(self) -> str:
-        return os.path.realpath(self._path())
+    def key(self) -> str:
+        """Return a name that is the same for all paths to this directory."""
+        return os.path.realpath(self.path())
 
 
 def _import_node() -> None:

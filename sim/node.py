@@ -18,6 +18,7 @@ from gossamer.sim.base.process_globals import ProcessGlobals
 from gossamer.sim.base.seed import Source, chance, exponential
 from gossamer.sim.loop.loop import SimLoop
 from gossamer.sim.machine.ambient import Ambient
+from gossamer.sim.machine.directories import SimDirectories
 from gossamer.sim.machine.env import OwnEnv, SimEnv, settle_disk
 from gossamer.sim.machine.machine import Machine, Process
 from gossamer.sim.machine.network import Network
@@ -615,10 +616,7 @@ class _OwnNodes:
         self.suite = world.suite
         self.locals = process.locals
         self.on_node = on_node
-        self._process = process
-
-    def neighbours(self) -> list[dict[object, Any]]:
-        return [other.locals for other in self._process.machine.processes if other is not self._process]
+        self.directories = SimDirectories(process)
 
     def new_env(self) -> SimEnv:
         owner = OWNER.get()

@@ -14,6 +14,7 @@ from random import Random
 from typing import Any, Literal, NamedTuple, Protocol, TypeVar, runtime_checkable
 
 from gossamer.crdt.core.root_errors import MeshError
+from gossamer.transport.directories import Directories
 from gossamer.transport.identity import NodeId, Suite
 from gossamer.transport.spool import Spools
 
@@ -309,6 +310,10 @@ class Env(Protocol):
     @property
     def spool(self) -> Spools:
         """Temporary space for large values, beside the storage once that is open. It can be passed to ``compute``."""
+
+    @property
+    def directories(self) -> Directories:
+        """The locks and the hosts of the data directories on this machine."""
 
     def now(self) -> int:
         """Return the wall-clock time in nanoseconds since 1970. It may jump: use it only for timestamps."""

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 if TYPE_CHECKING:
     # Local commands import this module, and must load neither asyncio nor the libraries for keys.
     from gossamer.transport.base import Env
+    from gossamer.transport.directories import Directories
     from gossamer.transport.identity import Suite
 
 WORLD_SECRET = "the secret of a world"  # used by nodes that a world spawns, and by those with ``paired=True``
@@ -19,17 +20,26 @@ class SimulatedProcess(Protocol):
     suite: Suite
     locals: dict[object, Any]
 
+    @property
+    def directories(self) -> Directories:
+        """Those of its ``Env``."""
+
     def new_env(self) -> Env:
         """The clock, network and disk for a node or client that starts on the running loop."""
-
-    def neighbours(self) -> list[dict[object, Any]]:
-        """The ``locals`` of the other processes that run on its machine."""
 
     def on_node(self, node: Any, *, has_started: bool) -> None:
         """A node with such an ``Env`` begins to start, or has started."""
 
 
 SIMULATED: ContextVar[SimulatedProcess | None] = ContextVar("gossamer.simulated_process", default=None)
+
+
+def own_directories() -> Directories:
+    """Return ``Env.directories`` for code that runs before this process has an ``Env``."""
+    from gossamer.transport.runtime.directories import SystemDirectories
+
+    simulated = SIMULATED.get()
+    return SystemDirectories() if simulated is None else simulated.directories
 
 
 def suite_of(env: Env | None) -> Suite:

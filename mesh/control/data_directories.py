@@ -106,13 +106,7 @@ def is_starting(data: Path) -> bool:
 def _is_locked(path: Path) -> bool:
     from gossamer.transport.system import files
 
-    try:
-        with path.open("rb") as file:
-            files.lock(file, shared=True)
-            files.unlock(file)
-    except OSError as refused:
-        return isinstance(refused, BlockingIOError)
-    return False
+    return files.is_locked(path)
 
 
 def announce(data: Path) -> Path | None:

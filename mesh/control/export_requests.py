@@ -22,9 +22,11 @@ from gossamer.crdt.export.restore import Restore
 from gossamer.crdt.export.writes import Steps
 from gossamer.mesh.control.check_requests import require_whole
 from gossamer.mesh.control.imports import Imports
+from gossamer.mesh.control.mesh_requests import clients_of
 from gossamer.mesh.control.node_requests import Process
 from gossamer.mesh.control.session import PART_BYTES
 from gossamer.mesh.control.state_requests import Level, OnDisks, SpaceQuery, confirm_write
+from gossamer.mesh.control.turns import IMPORT_WAIT_S
 from gossamer.mesh.core.control_request import (
     ControlExchange,
     ControlStream,
@@ -166,17 +168,19 @@ class _Import:
         async with self._node._borrow(self._name) as space:
             # Counts and elements that arrived later would be added to the restored ones.
             await space.ready()
-            space._begin_restore(self._export, self._size)
-            self._restore = Restore(space._doc, self._export)
-            steps = self._restore.steps()
-            is_done = False
-            with space._replica.writer.one_commit() as commit:
-                while not is_done:
-                    with commit.writing(), space._client_write(), space._doc.bulk():
-                        is_done = _take_turn(steps, self._context.clock)
-                    await asyncio.sleep(0)
-                    if commit.is_over:
-                        await space.flush()
+            # It keeps the turn to its end, since a transaction that began in between would wait for that commit.
+            async with clients_of(self._node).turns.of(self._name).for_write(IMPORT_WAIT_S):
+                space._begin_restore(self._export, self._size)
+                self._restore = Restore(space._doc, self._export)
+                steps = self._restore.steps()
+                is_done = False
+                with space._replica.writer.one_commit() as commit:
+                    while not is_done:
+                        with commit.writing(), space._client_write(), space._doc.bulk():
+                            is_done = _take_turn(steps, self._context.clock)
+                        await asyncio.sleep(0)
+                        if commit.is_over:
+                            await space.flush()
             await space.flush()
             await confirm_write(space, self._request.confirm, self._request.timeout)
 

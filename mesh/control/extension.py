@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
+from gossamer.mesh.control.turns import Turns
 from gossamer.mesh.core.extension import PROTOCOL_VERSION, RELEASE, Context, Extension
 from gossamer.mesh.core.member_health import Lags
 from gossamer.mesh.core.metrics import EMPTY, Fill, Unit
@@ -45,6 +46,7 @@ class ClientsExtension(Extension):
         self.has_taken_over = False  # such a client has used the previous node of this data directory until it ended
         self.agents: AgentListing | None = None
         self.lags: Lags
+        self.turns: Turns
         self.log_positions: LogPositions  # only in a mesh with invitations
 
     def open(self, context: Context) -> None:
@@ -53,6 +55,7 @@ class ClientsExtension(Extension):
         self.is_attached = False
         self.has_taken_over = False
         self.lags = Lags(context)
+        self.turns = Turns(context._env, context.node._data)
         context.accept_clients(self._accept)
         if context.rights.trust is not None:
             from gossamer.mesh.control.log_positions import LogPositions

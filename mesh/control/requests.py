@@ -21,6 +21,7 @@ CORE = (
     "gossamer.mesh.control.state_requests",
     "gossamer.mesh.control.table_requests",
     "gossamer.mesh.control.table_read_requests",
+    "gossamer.mesh.control.turn_requests",
     "gossamer.mesh.control.unique_requests",
     "gossamer.mesh.control.sql_requests",
     "gossamer.mesh.control.sync_requests",

@@ -17,6 +17,7 @@ from gossamer.sim.base.errors import Gone
 from gossamer.sim.base.occurrence import OWNER, Occurrence
 from gossamer.sim.base.seed import exponential
 from gossamer.sim.machine.dial import SimTransport
+from gossamer.sim.machine.directories import SimDirectories
 from gossamer.sim.machine.lan_multicast import SimLanMulticast
 from gossamer.sim.machine.machine import Process
 from gossamer.sim.machine.mdns import SimMdns
@@ -163,6 +164,10 @@ class SimEnv:
     @property
     def spool(self) -> Spools:
         return Spool
+
+    @property
+    def directories(self) -> SimDirectories:
+        return SimDirectories(self.process)
 
     def compute(self, size: int, function: Callable[..., T], *arguments: Any) -> T:
         return function(*arguments)

@@ -58,10 +58,22 @@ class ListeningPort:
             del self.process.machine.listeners[self.port]
 
 
+class LockState:
+    """A file lock in a data directory. It is free once its holder has ended."""
+
+    def __init__(self) -> None:
+        self.holder: Process | None = None
+        self.number = 0
+
+    @property
+    def is_held(self) -> bool:
+        return self.holder is not None and self.holder.alive
+
+
 class Machine:
     """A computer. ``address`` is its only interface besides loopback.
 
-    Internal: ``booted``, ``processes``, ``shared``.
+    Internal: ``booted``, ``locks``, ``processes``, ``shared``.
     """
 
     __slots__ = (
@@ -73,6 +85,7 @@ class Machine:
         "epoch",
         "files",
         "listeners",
+        "locks",
         "loop",
         "name",
         "powered",
@@ -102,6 +115,7 @@ class Machine:
         self.processes: list[Process] = []  # all that are alive
         self.booted = 0  # the world's time at which a host was powered on; it may be negative
         self.listeners: dict[int, ListeningPort] = {}  # by port
+        self.locks: dict[str, LockState] = {}  # by path
         # The faults in ``sim/node.py`` set these two.
         self.slowness: Callable[[Random], int] = lambda rng: 0  # draws the ns that ``slow_disk`` adds to an operation
         self.step: Callable[[], int] | None = None  # draws the ns that a step takes under the fault ``busy``

@@ -11,7 +11,7 @@ from gossamer import AnswerLost, Client, Closed, InvalidValue, Misuse, Node
 from gossamer.crdt import Document
 from gossamer.crdt.core.errors import ChangeTooLarge
 from gossamer.mesh.control import requests
-from gossamer.mesh.control.client import batch as batch_module
+from gossamer.mesh.control.client import transaction
 from gossamer.mesh.control.session import Channel
 from gossamer.sim import World
 from tests.crdt.models import FIELDS, LIBRARIES, model_with
@@ -118,7 +118,7 @@ def test_a_batch_that_fails_writes_nothing(world, monkeypatch):
     shop = Shop(world)
     client, products = shop.host.node, shop.products
     stranger = connect(world, shop.members[0]).node.table("products", Product)
-    monkeypatch.setattr(batch_module, "WRITES_MAX", 30)
+    monkeypatch.setattr(transaction, "WRITES_MAX", 30)
 
     def many(count, title):
         return lambda batch: [batch.put(products, str(number), Product(title)) for number in range(count)]

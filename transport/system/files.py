@@ -60,6 +60,17 @@ def unlock(file: IO[bytes]) -> None:
         fcntl.flock(file.fileno(), fcntl.LOCK_UN)
 
 
+def is_locked(path: Path) -> bool:
+    """Whether any process holds an exclusive lock on the file."""
+    try:
+        with path.open("rb") as file:
+            lock(file, shared=True)
+            unlock(file)
+    except OSError as refused:
+        return isinstance(refused, BlockingIOError)
+    return False
+
+
 def open_without_waiting(path: Path) -> BinaryIO:
     """Open for reading, also if it turns out to be a named pipe without a writer."""
     if sys.platform == "win32":

@@ -36,11 +36,6 @@ class PerProcess(Generic[T]):
         own: T = simulated.locals.setdefault(self, self._create())
         return own
 
-    def of_neighbours(self) -> list[T]:
-        """Return the values of the other simulated processes on this machine. Outside the simulator, return []."""
-        simulated = SIMULATED.get()
-        return [] if simulated is None else [other[self] for other in simulated.neighbours() if self in other]
-
 
 class SharedThread:
     """One thread for a whole process, which starts at its first use. It is a daemon and is never closed, so other

@@ -7,11 +7,12 @@ called a takeover. Failing over to another member instead would leave the direct
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from math import inf
 from pathlib import Path
 from typing import Protocol
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -25,6 +26,7 @@ from gossamer.mesh.control.connection import START_WAIT_S, STUCK_START_REMEDY, s
 from gossamer.mesh.control.link_session import LinkSession
 from gossamer.mesh.control.mesh_requests import Attach
 from gossamer.mesh.control.session import Channel, Lost
+from gossamer.mesh.control.turn_lock import TurnLock
 from gossamer.transport.backoff import Backoff
 from gossamer.transport.base import Env
 from gossamer.transport.upkeep import Upkeep
@@ -43,8 +45,9 @@ class Folder(Protocol):
     async def start(self, *, is_takeover: bool) -> bool:
         """Start the node in this process, and return True. Return False if another process has the directory."""
 
-    def real_directory(self) -> Path | None:
-        """Return its path, or None in the simulator."""
+    @property
+    def path(self) -> Callable[[], Path]:
+        """A function that returns its present path."""
 
     def is_starting(self) -> bool:
         """Whether some process has the directory, and is starting its node."""
@@ -67,12 +70,19 @@ class FolderConnection(Connection):
         self._is_starting = False
         self._starts_seen = 0  # how often a search for the node has found a start under way
         self._free_slots: list[WriteId] = []  # each with its latest write
+        self._turn_locks: WeakValueDictionary[str, TurnLock] = WeakValueDictionary()  # by space
         super().__init__(None, lambda: (self._admission.mesh, self._admission.addresses), timeout_s, memory)
 
     # -- requests ----------------------------------------------------------------------------------------------------
 
     def directory_of(self, session: LinkSession) -> Path | None:
-        return self._folder.real_directory()
+        return self._folder.path() if self.env.directories.are_real else None
+
+    def turn_lock(self, space: str) -> TurnLock:
+        lock = self._turn_locks.get(space)
+        if lock is None:
+            lock = self._turn_locks[space] = TurnLock(self.env.directories, self._folder.path, space)
+        return lock
 
     def attempt(self) -> Attempt:
         return Attempt(RETRIES_S)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary, WeakSet
@@ -46,7 +46,7 @@ class TableMemory:
     later_ids: WeakSet[LaterIds] = field(default_factory=WeakSet)  # those without ``ids``
     direct: DirectReads = field(default_factory=DirectReads)
     audits: WeakKeyDictionary[Model, dict[tuple[str, str], Audit]] = field(default_factory=WeakKeyDictionary)
-    editing: Callable[[], AbstractContextManager[None]] | None = None  # with ``node=``: excludes other edits
+    directory: Callable[[], str] | None = None  # with ``node=``: returns the name that all its clients have for it
 
     @contextmanager
     def handling_refusals(self, space: str) -> Iterator[None]:

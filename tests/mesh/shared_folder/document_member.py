@@ -3,8 +3,11 @@
 The client's code and the requests are the real ones, and all values and errors are encoded as on a link.
 """
 
+import asyncio
+import os
 from contextlib import asynccontextmanager, contextmanager, nullcontext
 from types import SimpleNamespace
+from weakref import WeakValueDictionary
 
 import msgspec
 
@@ -15,13 +18,18 @@ from gossamer.mesh.control.client.background import Background
 from gossamer.mesh.control.client.connection import Connection
 from gossamer.mesh.control.client.table import ClientTable, TableMemory
 from gossamer.mesh.control.session import pack, unpack
+from gossamer.mesh.control.turn_lock import TurnLock
+from gossamer.mesh.control.turns import Turns
 from gossamer.mesh.core.blocking import Blocking, blocking_class
+
+MEMBERS = WeakValueDictionary()  # by the id of their document
 
 
 def client_table(doc, key, model, *, index=(), strict=None, trash=None):
     """A replacement for ``Document.table``."""
-    member = DocumentMember(doc)
-    table = ClientTable(lambda: member, TableMemory(), "main", key, model, index, strict, trash)
+    member = MEMBERS.setdefault(id(doc), DocumentMember(doc))
+    memory = TableMemory(directory=lambda: id(doc))
+    table = ClientTable(lambda: member, memory, "main", key, model, index, strict, trash)
     proxy = Blocking(table, Background(nothing))
     proxy.__class__ = ComparedByContent
     return proxy
@@ -51,6 +59,8 @@ class DocumentMember:
     attempt = Connection.attempt
     write_id = Connection.write_id
     keeps_receipts = False
+    timeout_s = 10.0
+    env = SimpleNamespace(entropy=os.urandom, directories=None)
     watches_begun = flush = session = _indexed = nothing
 
     def __init__(self, doc):
@@ -58,13 +68,15 @@ class DocumentMember:
         self.transaction = doc.transaction
         # A real member has a new prefix for each run. Here, a client's table never outlasts its document.
         self._indexes = SimpleNamespace(publish=lambda: None, sharing=SimpleNamespace(log_prefix=b"log"))
+        self._replica = SimpleNamespace(writer=SimpleNamespace(gate=SimpleNamespace(wait=nothing)))
         spaces = SimpleNamespace(receipts=None)
+        clients = SimpleNamespace(turns=Turns(self.env, None), has_taken_over=False)
         self._node = SimpleNamespace(
             _has_space=lambda name: True,
             _protect=lambda name: None,
             _borrow=lambda name: nullcontext(self),
             _running=lambda what: SimpleNamespace(guard=None, spaces=spaces),
-            _extension=lambda kind: kind(),
+            _extension=lambda kind: clients,
         )
 
     async def _ready_once(self, is_resumed):
@@ -72,6 +84,12 @@ class DocumentMember:
 
     def directory_of(self, session):
         return None
+
+    def turn_lock(self, space):
+        return TurnLock(None, None, space)
+
+    async def closed(self):
+        await asyncio.Future()
 
     def _table_models(self):
         return {}
@@ -89,8 +107,10 @@ class DocumentMember:
         enable_trash(self._doc, key)
 
     def _received(self, request):
-        target = msgspec.structs.replace(request.table, after=None)
-        sent = msgspec.structs.replace(request, table=target)
+        if hasattr(request, "table"):
+            sent = msgspec.structs.replace(request, table=msgspec.structs.replace(request.table, after=None))
+        else:
+            sent = msgspec.structs.replace(request, after=None)
         return requests.decode(msgspec.msgpack.encode(sent), ())
 
     async def ask(self, request):

@@ -218,7 +218,9 @@ def test_an_edit_waits_for_another_one_only_until_the_timeout(tmp_path):
     with shared(tmp_path) as client, ThreadPoolExecutor(1) as pool:
         notes = client.table("notes", Note)
         notes["a"] = Note("a")
-        impatient = shared(tmp_path, timeout=0.05).blocking().table("notes", Note)
+        other = shared(tmp_path, timeout=0.05).blocking()
+        eventually(lambda: succeeds(other.start), NEVER_S)  # connecting has the same timeout
+        impatient = other.table("notes", Note)
         with notes.edit("a"), pytest.raises(TimeoutError, match="another edit"):
             pool.submit(impatient.edit("a").__enter__).result()
 

@@ -1,0 +1,165 @@
+"""Makes the reads and writes of a client's table part of the block around their caller (``blocks``)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar, cast
+
+from gossamer.crdt.core.value import Value
+from gossamer.crdt.tables.change import PlainChange, Record, RecordChange, record_change
+from gossamer.crdt.tables.listing import pack_record, unpack_record
+from gossamer.crdt.tables.reading import ABSENT
+from gossamer.crdt.tables.searches import NotCurrent, Steps
+from gossamer.crdt.tables.table_reader import NOTHING_WRITTEN, Written
+from gossamer.mesh.control.client.blocks import Block, open_block, prepare_read, require_ready
+from gossamer.mesh.control.client.table_reads import TableReads, may_be_id
+from gossamer.mesh.control.client.transaction import WRITES_MAX, Step, TableWrite
+from gossamer.mesh.control.table_read_requests import GetRecord, GetRecords
+from gossamer.mesh.control.table_requests import BatchDelete, BatchPut
+from gossamer.mesh.control.turn_requests import BlockWrite
+from gossamer.transport.errors import Misuse
+
+if TYPE_CHECKING:
+    from gossamer.mesh.control.client.table import ClientTable
+    from gossamer.mesh.state.disk.mirror_reader import MirrorReader
+
+T = TypeVar("T")
+
+READ_AT_ONCE_MAX = 64  # records that a write looks up in the directory. For more, one request is faster
+
+
+class BlockTable(TableReads[Record]):
+    """A base class of ``ClientTable``. The methods whose names end in ``in_block`` do nothing outside of one."""
+
+    # -- reading -------------------------------------------------------------------------------------------------------
+
+    def _block(self) -> Block | None:
+        """Return the block around the caller, if it is one of this table's space."""
+        block = open_block(self._memory)
+        return block if block is not None and block.transaction.space == self._space else None
+
+    def _written(self) -> Written:
+        """A copy, since another task of the block may write during a query."""
+        block = self._block()
+        return NOTHING_WRITTEN if block is None else {**block.transaction.written(self._key)}
+
+    def _mirror(self) -> MirrorReader:
+        require_ready(self._memory, self._space)
+        return super()._mirror()
+
+    async def _share_if_possible(self) -> bool:
+        await prepare_read(self._memory, self._space)
+        return await super()._share_if_possible()
+
+    async def _query_member(self, method: Callable[..., Steps[T]], arguments: Sequence[Any]) -> T:
+        await prepare_read(self._memory, self._space)
+        return await super()._query_member(method, arguments)
+
+    def _packed_at_once(self, id: str) -> bytes | None:
+        if open_block(self._memory) is None or not may_be_id(id):
+            return super()._packed_at_once(id)
+        require_ready(self._memory, self._space)
+        block = self._block()
+        if block is not None and id in (written := block.transaction.written(self._key)):
+            plain = written[id]
+            return None if plain is ABSENT else pack_record(plain)
+        return self._noted(block, id, super()._packed_at_once(id))
+
+    async def _packed(self, id: str) -> bytes | None:
+        if not may_be_id(id):
+            return None
+        await prepare_read(self._memory, self._space)
+        return self._noted(self._block(), id, await super()._packed(id))
+
+    def _noted(self, block: Block | None, id: str, packed: bytes | None) -> bytes | None:
+        if block is not None and block.notes_reads and id not in block.transaction.written(self._key):
+            block.transaction.note_read(self._key, id, ABSENT if packed is None else unpack_record(packed))
+        return packed
+
+    async def _read_for_edit(self, block: Block, id: str) -> list[Value]:
+        """Return the stored form of a record in a list, which is empty if there is none. See ``GetRecord``."""
+        written = block.transaction.written(self._key)
+        if id in written:
+            return [] if written[id] is ABSENT else [written[id]]
+        found: list[Value] = await self._read(partial(GetRecord, id=id, with_names=True))
+        block.transaction.note_read(self._key, id, found[0] if found else ABSENT)
+        return found
+
+    async def _committed(self, ids: list[str]) -> dict[str, Value]:
+        """Return those of these records that the member has. The block has written none of them."""
+        if len(ids) <= READ_AT_ONCE_MAX:
+            with suppress(NotCurrent):
+                rows = zip(ids, [*map(super()._packed_at_once, ids)], strict=True)
+                return {id: unpack_record(packed) for id, packed in rows if packed is not None}
+        found: dict[str, Value] = await self._read(partial(GetRecords, ids=ids))
+        return found
+
+    async def _refuse_after_write(self, method: str) -> None:
+        """For a read of what only the commit decides."""
+        await prepare_read(self._memory, self._space)
+        if self._written():
+            raise Misuse(
+                f"{method}() cannot show what this block has written to {self._key!r}: call it before the writes, "
+                "or after the block"
+            )
+
+    # -- writing -------------------------------------------------------------------------------------------------------
+
+    async def _write_in_block(self, writes: Iterable[BlockWrite]) -> list[Step] | None:
+        block = open_block(self._memory)
+        return None if block is None else await self._write_in(block, [*writes])
+
+    async def _write_in(self, block: Block, writes: Sequence[BlockWrite]) -> list[Step] | None:
+        async with block.writing(self._space) as has_turn:
+            return await self._stage(block, writes) if has_turn else None
+
+    async def _delete_in_block(self, id: str) -> Step | None:
+        if not may_be_id(id):
+            raise KeyError(id)
+        steps = await self._write_in_block([BatchDelete(0, id)])
+        return None if steps is None else steps[0]
+
+    async def _add_in_block(self, plain: Value) -> str | None:
+        block = open_block(self._memory)
+        if block is None:
+            return None
+        async with block.writing(self._space) as has_turn:
+            if not has_turn:
+                return None
+            id = block.transaction.new_id()
+            await self._stage(block, [BatchPut(0, id, plain)])
+            return id
+
+    async def _change_in_block(self, write: BlockWrite) -> RecordChange[Record] | None:
+        block = open_block(self._memory)
+        steps = None if block is None else await self._write_in(block, [write])
+        if block is None or steps is None:
+            return None
+        assert block.transaction.turn is not None
+        change = PlainChange(write.id, steps[0].before, steps[0].after, block.transaction.turn.member, local=True)
+        return record_change(self._model, change)
+
+    async def _clear_in_block(self) -> bool:
+        block = open_block(self._memory)
+        if block is None:
+            return False
+        async with block.writing(self._space) as has_turn:
+            if has_turn:
+                rows = await self._query(self._reader.ids, None, WRITES_MAX + 1)
+                await self._stage(block, [BatchDelete(0, id) for id in rows.ids()])
+            return has_turn
+
+    async def _stage(self, block: Block, writes: Sequence[BlockWrite]) -> list[Step]:
+        table = cast("ClientTable[Record]", self)
+        return await block.stage([TableWrite(table, write) for write in writes])
+
+    async def _refuse_in_block(self, method: str) -> None:
+        """For a write that cannot be part of a transaction. It would wait for the turn of its own caller."""
+        block = open_block(self._memory)
+        if block is None:
+            return
+        async with block.writing(self._space) as has_turn:
+            if has_turn:
+                raise Misuse(f"{method}() is not possible inside a transaction, edit or batch: call it after the block")

@@ -1,0 +1,319 @@
+"""The ``with`` blocks of a client: ``transaction``, ``edit`` and ``batch``. The outermost one commits.
+
+A context variable names the innermost block. So the tasks that a block starts are part of it until it ends, and so are
+the calls that a blocking client passes to its event loop.
+
+An exception in an inner block removes the latest steps of the transaction. That is right only if they are all its own.
+So an inner block holds the lock of the one around it, for which the writes of that block's other tasks wait.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
+from contextvars import ContextVar
+from typing import Any
+
+from gossamer.crdt.tables.searches import NotCurrent
+from gossamer.mesh.base.errors import Closed
+from gossamer.mesh.control.client.connection import Connection
+from gossamer.mesh.control.client.table_memory import TableMemory
+from gossamer.mesh.control.client.transaction import Step, TableWrite, Transaction
+from gossamer.mesh.control.turn_lock import busy_error
+from gossamer.transport.errors import Misuse
+
+_INNERMOST: ContextVar[Block | None] = ContextVar("gossamer.client_block", default=None)
+# The reads that a write itself makes hold the lock already, and are not those of the program.
+_IS_WRITING: ContextVar[bool] = ContextVar("gossamer.client_block_write", default=False)
+
+
+def open_block(memory: TableMemory) -> Block | None:
+    """Return the innermost block around the caller, of this client or of another one with the same directory."""
+    block = _INNERMOST.get()
+    while block is not None and not block.includes(memory):
+        block = block.outer
+    return block
+
+
+def require_ready(memory: TableMemory, space: str) -> None:
+    """Raise ``NotCurrent`` if a read of ``space`` has to wait for ``prepare_read``."""
+    block = open_block(memory)
+    if block is not None and not block.is_ready(space):
+        raise NotCurrent
+
+
+async def prepare_read(memory: TableMemory, space: str) -> None:
+    """Inside a batch: take the turn, and let the read see what the batch has noted."""
+    block = open_block(memory)
+    if block is not None and not block.is_ready(space):
+        await block.prepare_read(space)
+
+
+@contextmanager
+def outside_blocks() -> Iterator[None]:
+    """Hide the blocks around the caller."""
+    token = _INNERMOST.set(None)
+    try:
+        yield
+    finally:
+        _INNERMOST.reset(token)
+
+
+class Block:
+    """One block. Without a ``space`` it is a batch. Unless it ``needs_turn``, it also works with a member of 0.8.
+
+    Its coroutines run on the event loop of the client.
+    """
+
+    transaction: Transaction  # once it has begun
+
+    def __init__(
+        self, connection: Callable[[], Connection], memory: TableMemory, space: str | None, needs_turn: bool = False
+    ) -> None:
+        self.outer: Block | None = None  # the block around it, of any client
+        # It ``is_open`` for new calls until its end begins. Those that have begun may finish until it ``_has_ended``.
+        self.is_open = True
+        self._has_ended = False
+        self.noted: deque[TableWrite] = deque()  # by the methods of a batch, which cannot wait
+        self._connection = connection
+        self._memory = memory
+        self._space = space
+        self._needs_turn = needs_turn
+        self._process = os.getpid()
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._lock = asyncio.Lock()
+        self._parent: Block | None = None  # the block around it in its transaction, while it holds that one's lock
+        self._start: int | None = None  # the index of its first step, while an exception would undo them
+        self._own: Transaction | None = None  # if it is the outermost block
+
+    def includes(self, memory: TableMemory) -> bool:
+        """Whether the calls of the client with ``memory`` are part of this block."""
+        if not self.is_open or self.transaction.is_refused or self._process != os.getpid():
+            return False
+        if memory is self._memory:
+            return True
+        # Another client of the directory could only wait for this block, which waits for it.
+        ours, theirs = self._memory.directory, memory.directory
+        return ours is not None and theirs is not None and ours() == theirs()
+
+    # -- the two forms -------------------------------------------------------------------------------------------------
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        try:
+            await self._begin()
+            self._enter()
+            yield
+            await self._commit()
+        except (Exception, asyncio.CancelledError):
+            await self._end()
+            raise
+        finally:
+            self._leave()
+
+    @contextmanager
+    def blocking(self, do: Callable[..., Any]) -> Iterator[None]:
+        """``do`` runs a function on the client's loop. Ctrl-C may come between any two steps."""
+        try:
+            try:
+                do(self._begin)
+                self._enter()
+                yield
+                self.check_process()
+                do(self._commit)
+            except GeneratorExit:  # the collector has found it, perhaps on the client's own thread
+                raise
+            except BaseException:
+                self.is_open = False
+                if not self._has_ended and self._process == os.getpid():
+                    with suppress(Closed):
+                        do(self._end)
+                raise
+            finally:
+                self._leave()
+        finally:
+            self._leave()  # does nothing, unless Ctrl-C has interrupted the first
+
+    def _enter(self) -> None:
+        outer = _INNERMOST.get()
+        while outer is not None and not outer.is_open:
+            outer = outer.outer
+        self.outer = outer
+        _INNERMOST.set(self)
+
+    def _leave(self) -> None:
+        """End it from any thread, without waiting."""
+        self.is_open = False
+        if _INNERMOST.get() is self:
+            _INNERMOST.set(self.outer)
+        if self._loop is None or self._has_ended or self._process != os.getpid():
+            return
+        if self._loop is asyncio._get_running_loop():
+            self._abandon()
+        else:
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(self._abandon)
+
+    # -- its beginning and end -----------------------------------------------------------------------------------------
+
+    async def _begin(self) -> None:
+        self._loop = asyncio.get_running_loop()
+        try:
+            if not self.is_open:
+                return
+            parent = open_block(self._memory)
+            if parent is not None and await self._begin_inside(parent):
+                return
+            self.transaction = self._own = Transaction(self._connection(), self._memory)
+            if self._space is not None:
+                self.transaction.write_in(self._space)
+                await self.transaction.take_turn(is_required=self._needs_turn)
+        except BaseException:
+            self._abandon()
+            raise
+
+    async def _begin_inside(self, parent: Block) -> bool:
+        """Returns False if ``parent`` turns out to have no turn."""
+        await parent._acquire()
+        self._parent = parent
+        transaction = self.transaction = parent.transaction
+        if self._space is not None:
+            transaction.write_in(self._space)
+        if self._space is not None or parent.noted:
+            await parent._settle()
+        if transaction.is_refused:
+            self._parent = None
+            parent._lock.release()
+            return False
+        self._start = len(transaction.steps)
+        return True
+
+    async def _commit(self) -> None:
+        self.check_process()
+        self.is_open = False
+        transaction = self.transaction
+        async with self._exclusive():
+            if self._parent is None and transaction.turn is None:
+                with _writing():
+                    await transaction.stage_unread([*self.noted], self._check_running)
+            elif self.noted:
+                await self._settle()
+            if self._parent is None:
+                with outside_blocks():
+                    await transaction.commit()
+            elif transaction.is_refused:
+                self._parent.noted += self.noted
+        self._start = None
+        await self._end()
+
+    async def _end(self) -> None:
+        if self._process == os.getpid():
+            self._abandon()
+            if self._own is not None:
+                await self._own.released()
+
+    def _abandon(self) -> None:
+        """Undo the steps that it has not passed on, and release what it holds."""
+        self.is_open = False
+        self._has_ended = True
+        parent, self._parent = self._parent, None
+        if parent is not None:
+            if self._start is not None and parent._is_running():
+                parent.transaction.undo(self._start)
+            parent._lock.release()
+        if self._own is not None:
+            self._own.release()
+
+    def note(self, write: TableWrite) -> None:
+        """Add a write for a batch. If the caller is in a block inside this one, an exception there undoes it."""
+        inner = around = open_block(self._memory)
+        while around is not None and around is not self:
+            around = around._parent
+        block = inner if inner is not None and around is self else self
+        self.transaction.check_room(len(block.noted) + 1)
+        self.transaction.write_in(write.table._space)
+        block.noted.append(write)
+
+    def _is_running(self) -> bool:
+        return not self._has_ended and (self._parent is None or self._parent._is_running())
+
+    def _check_running(self) -> None:
+        if not self._is_running():
+            raise Misuse("the block around this call has failed meanwhile, so nothing of it was written")
+
+    def check_process(self) -> None:
+        if self._process != os.getpid():
+            raise Misuse("this block began before fork(), so only the parent commits it: fork outside of the block")
+
+    # -- the calls inside it -------------------------------------------------------------------------------------------
+
+    def is_ready(self, space: str) -> bool:
+        """Whether a read of ``space`` can do without ``prepare_read``."""
+        transaction = self.transaction
+        is_settled = transaction.turn is not None and not self.noted
+        return is_settled or transaction.space not in (None, space) or _IS_WRITING.get()
+
+    async def prepare_read(self, space: str) -> None:
+        async with self._exclusive():
+            self.transaction.read_in(space)
+            await self._settle()
+
+    @property
+    def notes_reads(self) -> bool:
+        return not _IS_WRITING.get()
+
+    @asynccontextmanager
+    async def writing(self, space: str) -> AsyncIterator[bool]:
+        """Enclose the calls of ``stage``. It yields False if the member is of 0.8: the write is then a plain one."""
+        async with self._exclusive():
+            self.transaction.write_in(space)
+            await self._settle()
+            with _writing():
+                yield not self.transaction.is_refused
+
+    async def stage(self, writes: Sequence[TableWrite]) -> list[Step]:
+        return await self.transaction.stage(writes, self._check_running)
+
+    async def _settle(self) -> None:
+        """Take the turn, and stage what a batch has noted. A write that fails stays noted, and so fails its block."""
+        await self.transaction.take_turn()
+        self._check_running()
+        if self.noted and not self.transaction.is_refused:
+            writes = [*self.noted]
+            with _writing():
+                await self.stage(writes)
+            for _ in writes:
+                self.noted.popleft()
+
+    @asynccontextmanager
+    async def _exclusive(self) -> AsyncIterator[None]:
+        await self._acquire()
+        try:
+            yield
+        finally:
+            self._lock.release()
+
+    async def _acquire(self) -> None:
+        if asyncio.get_running_loop() is not self._loop:
+            raise Misuse("a block belongs to one event loop: do not mix the blocking form and asyncio inside it")
+        timeout_s = self.transaction.connection.timeout_s
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self._lock.acquire()
+        except TimeoutError:
+            raise busy_error(self.transaction.space or "main", timeout_s) from None
+        if not self._is_running():
+            self._lock.release()
+            self._check_running()
+
+
+@contextmanager
+def _writing() -> Iterator[None]:
+    token = _IS_WRITING.set(True)
+    try:
+        yield
+    finally:
+        _IS_WRITING.reset(token)

@@ -1,0 +1,66 @@
+"""The ``edit`` of a client's table: a block that reads one record, and writes what the program has changed in it."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from typing import TYPE_CHECKING, Any, Generic
+
+from gossamer.crdt.core.value import Value
+from gossamer.crdt.tables.change import Record
+from gossamer.crdt.tables.edits import kept_items
+from gossamer.crdt.tables.model import Sources
+from gossamer.mesh.control.client.blocks import Block
+from gossamer.mesh.control.client.table_reads import may_be_id
+from gossamer.mesh.control.table_requests import EditDetails
+from gossamer.mesh.control.turn_requests import BatchEdit
+
+if TYPE_CHECKING:
+    from gossamer.mesh.control.client.table import ClientTable
+
+
+@asynccontextmanager
+async def edit(table: ClientTable[Record], id: str) -> AsyncIterator[Record]:
+    block = _block_for(table, id)
+    async with block.running():
+        copy = _Copy(table, id, await table._read_for_edit(block, id))
+        yield copy.record
+        await table._save_edit(block, copy.write())
+
+
+@contextmanager
+def blocking_edit(table: ClientTable[Record], id: str, do: Callable[..., Any]) -> Iterator[Record]:
+    """The model's validators run in the caller's thread."""
+    block = _block_for(table, id)
+    with block.blocking(do):
+        copy = _Copy(table, id, do(table._read_for_edit, block, id))
+        yield copy.record
+        block.check_process()
+        do(table._save_edit, block, copy.write())
+
+
+def _block_for(table: ClientTable[Any], id: object) -> Block:
+    if not may_be_id(id):
+        raise KeyError(id)
+    return Block(table._connection, table._memory, table._space)
+
+
+class _Copy(Generic[Record]):
+    """The ``record`` that the program changes. ``found`` is the answer of ``GetRecord``. Raises ``KeyError``."""
+
+    def __init__(self, table: ClientTable[Record], id: str, found: list[Value]) -> None:
+        if not found:
+            raise KeyError(id)
+        self._model = table._model
+        self._id = id
+        self._read, *self._names = found
+        self._sources: Sources = {}
+        self.record = table._record(id, self._read)
+        self._old = self._model.plain(self.record, self._sources)
+
+    def write(self) -> BatchEdit:
+        """Raises ``InvalidValue``."""
+        old = self._old
+        new = self._model.checked_as(self._id, self.record, self._sources, lambda: old)
+        kept = kept_items(self._model.shape, old, new, self._sources)
+        return BatchEdit(0, self._id, old, new, EditDetails(self._read, kept, *self._names))

@@ -1,0 +1,259 @@
+"""The writes that a client's block has collected. They lie over its reads, until they are committed as one change."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from msgspec.structs import replace
+
+from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.root_errors import TryAgain
+from gossamer.crdt.core.value import Value
+from gossamer.crdt.tables.expiry import timed_id
+from gossamer.crdt.tables.reading import ABSENT
+from gossamer.crdt.tables.rows import View
+from gossamer.crdt.tables.table_reader import NOTHING_WRITTEN, Written
+from gossamer.mesh.control.client.connection import Connection
+from gossamer.mesh.control.client.held_turn import HeldTurn
+from gossamer.mesh.control.client.table_memory import TableMemory
+from gossamer.mesh.control.table_requests import BatchDelete, BatchPut, BatchWithTrash, Target, WriteBatch
+from gossamer.mesh.control.turn_requests import TURN_LOST, BatchEdit, BlockWrite, CommitTurn, Digests, Turn, digest_of
+from gossamer.transport.errors import Misuse
+
+if TYPE_CHECKING:
+    from gossamer.mesh.control.client.table import ClientTable
+
+WRITES_MAX = 10_000  # the member does nothing else meanwhile, and finds a change too large only at its end
+READS_MAX = 100_000  # records whose digests are kept. Beyond it, any write of a hosting node fails the commit
+ID_SUFFIX_BYTES = 4
+
+
+class TableWrite(NamedTuple):
+    """A write and its table. The number of the table in ``write`` is set at the commit."""
+
+    table: ClientTable[Any]
+    write: BlockWrite
+
+
+class Step(NamedTuple):
+    """A write, with its record as the block has seen it ``before`` and ``after``. Either may be ``ABSENT``."""
+
+    table: ClientTable[Any]
+    write: BlockWrite
+    before: Value = ABSENT
+    after: Value = ABSENT
+    is_first: bool = True  # of its record in this transaction
+
+
+class Transaction:
+    """The state that a block shares with those inside it, which decide who may call it when (``blocks``).
+
+    A batch has no ``space`` until it uses a table, and no turn until it reads or uses the methods of a table.
+    """
+
+    def __init__(self, connection: Connection, memory: TableMemory) -> None:
+        self.connection = connection
+        self.space: str | None = None
+        self.steps: list[Step] = []
+        self._memory = memory
+        self._is_space_fixed = False
+        self._held: HeldTurn | None = None
+        self._written: dict[str, dict[str, Value]] = {}  # the result of ``steps``, by key and id
+        self._reads: Digests = {}
+        self._read_count = 0
+        self._stamp = 0  # of the latest new id
+
+    # -- the turn ------------------------------------------------------------------------------------------------------
+
+    @property
+    def turn(self) -> Turn | None:
+        return None if self._held is None else self._held.turn
+
+    @property
+    def is_refused(self) -> bool:
+        """Whether the member is of 0.8. Only the methods of a batch are collected then, and no read sees them."""
+        return self._held is not None and self._held.is_refused
+
+    def read_in(self, space: str) -> None:
+        if self.space is None:
+            self.space = space
+
+    def write_in(self, space: str) -> None:
+        """Raises ``Misuse`` if it belongs to another space."""
+        if self.space not in (None, space):
+            if self._is_space_fixed:
+                raise Misuse(
+                    f"a transaction, edit or batch must stay in one space, but uses {self.space!r} and {space!r}: "
+                    "keep these tables in one space, or use a block for each"
+                )
+            # A batch has only read the other space so far.
+            self.release()
+            self._held = None
+            self._reads = {}
+        self.space = space
+        self._is_space_fixed = True
+
+    async def take_turn(self, *, is_required: bool = False) -> None:
+        assert self.space is not None
+        if self._held is None:
+            after = partial(self._memory.latest_writes.get, self.space)
+            self._held = HeldTurn(self.connection, self.space, after, is_required)
+        try:
+            with self._memory.handling_refusals(self.space):
+                await self._held.begun()
+        except Exception:
+            self._held = None
+            raise
+
+    def release(self) -> None:
+        """Any thread may call this."""
+        if (held := self._held) is not None:
+            held.release()
+
+    async def released(self) -> None:
+        if self._held is not None:
+            await self._held.released()
+
+    # -- reading -------------------------------------------------------------------------------------------------------
+
+    def written(self, key: str) -> Written:
+        return self._written.get(key, NOTHING_WRITTEN)
+
+    def note_read(self, key: str, id: str, plain: Value) -> None:
+        """Remember how the member had a record, so that the commit can detect a write of the node's own program."""
+        digests = self._reads.setdefault(key, {})
+        if id not in digests and self._read_count <= READS_MAX:
+            digests[id] = digest_of(plain)
+            self._read_count += 1
+
+    # -- writing -------------------------------------------------------------------------------------------------------
+
+    def new_id(self) -> str:
+        assert self.turn is not None
+        self._stamp = max(self._stamp, self.turn.stamp) + 1
+        return timed_id(self._stamp, self.connection.env.entropy(ID_SUFFIX_BYTES))
+
+    def check_room(self, count: int) -> None:
+        if len(self.steps) + count > WRITES_MAX:
+            raise InvalidValue(
+                f"a transaction or batch may have at most {WRITES_MAX} writes: "
+                "split it, or load with `update` outside of a block"
+            )
+
+    async def stage(self, writes: Sequence[TableWrite], check_open: Callable[[], None]) -> list[Step]:
+        """Lay all of ``writes`` over the reads, or none. Raises what they would raise outside of a block.
+
+        ``check_open`` raises if the block has ended meanwhile.
+        """
+        self.check_room(len(writes))
+        ids = _ids_by_table(writes)
+        stored: dict[str, dict[str, Value]] = {}
+        for table, table_ids in ids.items():
+            await table._before_write()
+            unwritten = [id for id in table_ids if id not in self.written(table._key)]
+            stored.setdefault(table._key, {}).update(await table._committed(unwritten))
+        check_open()
+        start = len(self.steps)
+        try:
+            for table, write in writes:
+                written = self._written.setdefault(table._key, {})
+                is_first = write.id not in written
+                before = stored[table._key].get(write.id, ABSENT) if is_first else written[write.id]
+                after = _result_of(table, write, before)
+                self.steps.append(Step(table, write, before, after, is_first))
+                written[write.id] = after
+        except BaseException:
+            self.undo(start)
+            raise
+        return self.steps[start:]
+
+    def undo(self, start: int) -> None:
+        """Remove the steps from the index ``start`` on."""
+        while len(self.steps) > start:
+            step = self.steps.pop()
+            written = self._written.get(step.table._key, {})
+            if step.is_first:
+                written.pop(step.write.id, None)
+            else:
+                written[step.write.id] = step.before
+
+    async def stage_unread(self, writes: Sequence[TableWrite], check_open: Callable[[], None]) -> None:
+        """Like ``stage``, for writes that no read will see. Only code of a model, which the member lacks, needs it."""
+        if any(table._reads_before_writes for table, _ in writes):
+            await self.stage(writes, check_open)
+        else:
+            self.steps += [Step(table, write) for table, write in writes]
+
+    async def commit(self) -> None:
+        """Returns and raises like a write of a table."""
+        if self._held is not None and self.turn is not None and self._held.is_lost:
+            raise TryAgain(TURN_LOST)
+        if not self.steps:
+            return
+        targets, writes = self._numbered()
+        first, *others = targets
+        request: Callable[..., WriteBatch]
+        if self.turn is not None:
+            reads = self._reads if self._read_count <= READS_MAX else None
+            request = partial(CommitTurn, turn=self.turn, reads=reads, stamp=self._stamp)
+        else:
+            # It rests on no read, so the member takes the turn for it, as for any plain write.
+            request = BatchWithTrash if any(target.has_trash for target in targets) else WriteBatch
+        action = "edit" if all(isinstance(write, BatchEdit) for write in writes) else "batch"
+        fields: dict[str, Any] = {"others": others, "writes": writes}
+        failed = await self.steps[0].table._write(action, partial(request, **fields), views=first.views)
+        if failed is not None:
+            step = self.steps[failed]
+            raise _missing(step.table, step.write.id)
+
+    def _numbered(self) -> tuple[list[Target], list[BlockWrite]]:
+        """A program may open a table for each write, and its outline should still be sent once."""
+        numbers: dict[object, int] = {}
+        tables: list[tuple[ClientTable[Any], dict[str, View]]] = []
+        writes = []
+        for step in self.steps:
+            table, id = step.table, step.write.id
+            number = numbers.setdefault((table._identity, table._model), len(numbers))
+            if number == len(tables):
+                tables.append((table, {}))
+            _, views = tables[number]
+            if table._reads_before_writes and type(step.before) is dict and id not in views:
+                views |= table._views_of({id: step.before})
+            writes.append(replace(step.write, table=number))
+        return [table._target(views) for table, views in tables], writes
+
+
+def _ids_by_table(writes: Iterable[TableWrite]) -> dict[ClientTable[Any], dict[str, None]]:
+    ids: dict[ClientTable[Any], dict[str, None]] = {}
+    for table, write in writes:
+        ids.setdefault(table, {})[write.id] = None
+    return ids
+
+
+def _result_of(table: ClientTable[Any], write: BlockWrite, before: Value) -> Value:
+    """Return the record that ``write`` makes of ``before``. The real model decides that, in a temporary document."""
+    id = write.id
+    if isinstance(write, BatchDelete):
+        if before is ABSENT:
+            raise _missing(table, id)
+        return ABSENT
+    if isinstance(write, BatchPut) and type(before) is not dict:
+        return write.record
+    if isinstance(write, BatchEdit):
+        write = write.in_rehearsal()
+    if before is not ABSENT and type(before) is not dict:
+        table._record(id, before)  # raises, since it has no fields to write to
+    rows = table._rehearsal({} if before is ABSENT else {id: before})
+    try:
+        write.apply(rows)
+    except KeyError:
+        raise _missing(table, id) from None
+    return rows.get(id)
+
+
+def _missing(table: ClientTable[Any], id: str) -> KeyError:
+    missing = KeyError(id)
+    missing.add_note(f"The table {table._key!r} has no such record.")
+    return missing

@@ -1,0 +1,114 @@
+"""The node's side of the turns, by which the writes of a data directory's clients are serializable.
+
+Each space has one turn, which is a file lock (``turn_lock``). It has three kinds of holder:
+
+- A client with ``node=`` locks the file itself, so that its transaction outlasts a takeover.
+- For the transaction of any other client, the node locks the file, and gives that client a lease.
+- For a plain write or an import, the node locks it only while it changes the document. Each transaction begins with a
+  flush, so these need not keep it until their commit, which they can therefore share.
+
+The lock of a killed client is free at once, but its commit may still be on its way. So each such client announces the
+number of its turn before it reads, and the node refuses a commit once a later turn has begun. Source: fencing tokens
+(Burrows 2006, section 2.4).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+from gossamer.mesh.control.turn_lock import TurnLock, busy_error, pinned
+from gossamer.transport.base import Env
+
+LEASE_BYTES = 16
+IMPORT_WAIT_S = 600.0  # an import that gives up may be half done, so it outwaits any transaction that makes progress
+
+
+class SpaceTurn:
+    """The turn of one space. The methods that wait raise ``TimeoutError`` and ``StorageFault``."""
+
+    def __init__(self, env: Env, lock: TurnLock, space: str) -> None:
+        self._env = env
+        self._lock = lock
+        self._space = space
+        # ``_number`` is the highest that was announced, and ``_admitted`` that of the one turn that may commit. A node
+        # that has seen no turn yet admits any: the late commit of a killed client has ended with the previous node.
+        self._number = 0
+        self._admitted: int | bytes | None = None
+        # The node's own writes share the lock. The first one takes it, and the last one releases it.
+        self._writes = 0
+        self._is_shared = False
+        self._entering = asyncio.Lock()
+
+    def begin(self, number: int) -> int | None:
+        """Admit only the turn ``number`` from now on. If that is too low, return the one that it has to exceed."""
+        if number <= self._number:
+            return self._number
+        self._number = number
+        self._admitted = number
+        return None
+
+    def admits(self, token: int | bytes) -> bool:
+        """Whether the turn with this number or lease may still commit."""
+        return token == self._admitted or (self._admitted is None and isinstance(token, int))
+
+    @asynccontextmanager
+    async def leased(self, timeout_s: float) -> AsyncIterator[bytes]:
+        """Hold the turn for a client, and yield its lease."""
+        await self._within(timeout_s, self._take())
+        try:
+            lease = self._admitted = self._env.entropy(LEASE_BYTES)
+            yield lease
+        finally:
+            self._admitted = b""
+            self._lock.release()
+
+    @asynccontextmanager
+    async def for_write(self, timeout_s: float) -> AsyncIterator[None]:
+        """Hold the turn for a write of this node. It does not exclude others of that kind."""
+        self._writes += 1
+        try:
+            if not self._is_shared:
+                await self._within(timeout_s, self._share())
+            yield
+        finally:
+            self._writes -= 1
+            if self._is_shared and not self._writes:
+                self._is_shared = False
+                self._lock.release()
+
+    async def _share(self) -> None:
+        async with self._entering:
+            if not self._is_shared:
+                await self._take()
+                self._is_shared = True
+
+    async def _take(self) -> None:
+        await self._lock.acquire()
+        # Its last holder has ended. Neither its commit nor its announcement may count if they arrive now.
+        self._admitted = b""
+        self._number = max(self._number, self._lock.last_number())
+
+    async def _within(self, timeout_s: float, wait: Awaitable[None]) -> None:
+        try:
+            async with asyncio.timeout(timeout_s):
+                await wait
+        except TimeoutError:
+            raise busy_error(self._space, timeout_s) from None
+
+
+class Turns:
+    """The turns of a node's spaces. ``data`` is its directory."""
+
+    def __init__(self, env: Env, data: str | None) -> None:
+        self._env = env
+        self._directory = None if data is None else pinned(env.directories, Path(data))
+        self._by_space: dict[str, SpaceTurn] = {}  # one for each space that a client has written
+
+    def of(self, space: str) -> SpaceTurn:
+        if space not in self._by_space:
+            lock = TurnLock(self._env.directories, self._directory, space)
+            self._by_space[space] = SpaceTurn(self._env, lock, space)
+        return self._by_space[space]
