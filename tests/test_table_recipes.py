@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from gossamer import Duplicate
 from tests.mesh.extensions.observe.web.page_nodes import served
 from tests.test_docs import blocks
 
@@ -32,23 +33,26 @@ def run(program: str, capsys: pytest.CaptureFixture[str]) -> SimpleNamespace:
 def test_the_recipes_find_what_concurrent_writes_leave(capsys: pytest.CaptureFixture[str]) -> None:
     page = run("".join(RECIPES), capsys)
 
+    def add_user(node, email: str) -> str:
+        return page.users_of(node).add(page.User(email))
+
     async def scenario(desk, tablet) -> None:
-        ann = page.add_user(desk, "ann")
-        note = desk.table("notes", page.Note).add(page.Note(page.add_user(desk, "ben"), "old"))
+        ann = add_user(desk, "ann")
+        note = desk.table("notes", page.Note).add(page.Note(add_user(desk, "ben"), "old"))
         await desk.space().confirm("all", timeout=None)
-        with pytest.raises(ValueError, match="taken"):
-            page.add_user(tablet, "ann")
+        with pytest.raises(Duplicate):
+            add_user(tablet, "ann")
 
         # Nothing is awaited between these writes, so neither node sees those of the other.
         for node in (desk, tablet):
-            page.add_user(node, "cy")
+            add_user(node, "cy")
             page.rewrite(node, note, node.name)
         page.delete_user(desk, ann)
         assert list(page.users_of(desk).deleted()) == [ann]
         orphan = tablet.table("notes", page.Note).add(page.Note(ann, "late"))
         await tablet.space().confirm("all", timeout=None)
 
-        assert await desk.sql(page.DUPLICATES) == [{"email": "cy"}]
+        assert [set(group.ids) for group in await desk.duplicates()] == [set(page.users_of(desk).where(email="cy"))]
         assert await desk.sql(page.ORPHANS) == [{"_id": orphan}]
         assert {row["new"] for row in await desk.sql("SELECT new FROM history")} == {desk.name, tablet.name}
 
