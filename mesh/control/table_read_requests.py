@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any, Literal
 import msgspec
 
 from gossamer.crdt import Document, InvalidValue
-from gossamer.crdt.core.value import Value, check_key
+from gossamer.crdt.core.value import INT_MAX, INT_MIN, Value, check_key
 from gossamer.crdt.tables.columns import stored_columns
 from gossamer.crdt.tables.flat import READ_TOGETHER, plain_records
-from gossamer.crdt.tables.listing import PAGE_ROWS, Page, Row, unpack_record
+from gossamer.crdt.tables.listing import PAGE_ROWS, Page, Row, pack_record, unpack_record
 from gossamer.crdt.tables.model import stored_form
 from gossamer.crdt.tables.query import Query, Range
 from gossamer.crdt.tables.reading import ABSENT
@@ -187,7 +187,7 @@ class Scan(SearchRequest, ControlStream, frozen=True, tag="table-scan"):
         with closing(snapshot.connection):
             found = lookup.search(statement_run.opened(snapshot), search)
             has_rows = search.result in ("records", "ids")
-            yield {"result": [] if has_rows else stored_form(found.result), "skipped": found.skipped}
+            yield {"result": [] if has_rows else _sent_total(found.result), "skipped": found.skipped}
             for name, rows in (("doubtful", found.doubtful), ("result", found.result if has_rows else ())):
                 for part in _parts(rows):
                     yield [name, part]
@@ -286,13 +286,19 @@ def _small_answer(found: Found) -> dict[str, Any]:
     answer = {"skipped": found.skipped}
     for name, value in (("doubtful", found.doubtful), ("result", found.result)):
         if not isinstance(value, Iterable):
-            answer[name] = stored_form(value)
+            answer[name] = _sent_total(value)
             continue
         parts = [*islice(_parts(value), SMALL_PARTS_MAX + 1)]
         if len(parts) > SMALL_PARTS_MAX:
             return {"is_large": True}
         answer[name] = [row for part in parts for row in part]  # type: ignore[assignment]
     return answer
+
+
+def _sent_total(total: Any) -> Any:
+    """A count or a sum in its stored form. An integer that MessagePack cannot hold is packed like a record."""
+    is_large = type(total) is int and not INT_MIN <= total <= INT_MAX
+    return pack_record(total) if is_large else stored_form(total)
 
 
 def _plain_by_id(rows: Iterable[Row]) -> dict[str, Value]:

@@ -10,7 +10,7 @@ from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.value import Value
 from gossamer.crdt.tables.columns import UNDECIDED, stored_columns
 from gossamer.crdt.tables.flat import READ_TOGETHER
-from gossamer.crdt.tables.listing import NO_ROWS, Listing, Row, pack_record
+from gossamer.crdt.tables.listing import NO_ROWS, Listing, Row, pack_record, unpack_record
 from gossamer.crdt.tables.model import stored_form
 from gossamer.crdt.tables.outlined_model import OutlinedModel
 from gossamer.crdt.tables.query import Range
@@ -64,7 +64,9 @@ class MemberReads:
             found = Found(result, Listing(answer["doubtful"]), answer["skipped"])
         else:
             found = await self._from_earlier_member(search, fields, answer)
-        if search.summed is not None and type(found.result) is str:
+        if type(found.result) is bytes:  # a sum beyond 64 bits
+            found.result = unpack_record(found.result)
+        elif search.summed is not None and type(found.result) is str:
             found.result = self._model.column_value(search.summed, found.result)
         return found
 
@@ -130,7 +132,8 @@ class MemberReads:
             request = Select(table=self._target(), equal=fields["equal"], ranges=fields["ranges"])
             answer = await self._connection.ask(request)
         if fields["result"] == "records" and not search.query.fields and not fields["is_partial"]:
-            stored = answer["result"] | answer["doubtful"]
+            # A caller that checks fields decides the doubtful records, which must then not use up the limit.
+            stored = answer["result"] if search.checked else answer["result"] | answer["doubtful"]
             kept = stored.keys() - search.without
             ids = sorted(
                 (id for id in kept if search.after is None or id > search.after), reverse=fields["is_descending"]
