@@ -1,6 +1,7 @@
 """The index files of a space's tables. They are derived data, and can be deleted while the node is stopped.
 
 indexes/SPACE/mirror.db an SQLite copy, once a table is large or shared. SPACE is a hash, since names are user input
+indexes/SPACE/former.db its predecessor, which a forked process has open
 indexes/SPACE/token tells other processes whether that is current
 indexes/SPACE/models the schema of the model that the node was last given for each table
 """
@@ -17,6 +18,7 @@ from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
 from gossamer.mesh.base.pinned_path import file_identity
+from gossamer.mesh.state.disk.mirror_token import clear_token
 from gossamer.transport.runtime.process_forks import keep
 from gossamer.transport.system import at_fork
 from gossamer.transport.system.private_files import create_private, make_private_folder
@@ -26,6 +28,7 @@ if TYPE_CHECKING:
 
 FOLDER = "indexes"
 MODELS = "models"
+TOKEN = "token"
 LOG_PAGES_MAX = 32_768  # 256 MiB; high, since SQLite would checkpoint on the event loop, and the node uses a thread
 READER_CACHE_BYTES = 8 << 20  # at most, for each connection of another process. Each commit empties it
 _SUFFIXES = ("", "-wal", "-shm")
@@ -49,7 +52,8 @@ class IndexFiles:
         self._folder = directory / FOLDER / hashlib.sha256(stream.encode()).hexdigest()[:16]
         self._models = self._folder / MODELS
         self.mirror = self._folder / "mirror.db"
-        self.token = self._folder / "token"
+        self.token = self._folder / TOKEN
+        self._former = self._folder / "former.db"
 
     def connect(self, cache_bytes: int) -> Connection:
         """Open or create the mirror."""
@@ -117,27 +121,57 @@ class IndexFiles:
         make_private_folder(self._folder)
 
     def remove_mirror(self) -> None:
-        for suffix in _SUFFIXES:
-            with contextlib.suppress(OSError):
-                self.mirror.with_name(self.mirror.name + suffix).unlink()
+        """Delete the mirror, which the node must have closed."""
+        clear_token(self.token)
+        for path in _files_of(self.mirror):
+            _wipe(path)
 
-    def wipe_mirror(self) -> None:
-        """Like ``remove_mirror``, after the node has closed it. A reader that has it open then keeps no content."""
-        for path in (self.mirror, self.mirror.with_name(self.mirror.name + "-wal")):  # "-shm" is mapped, and has none
+    def retire_mirror(self) -> None:
+        """Make room for a copy of the open mirror. The file keeps a name, so that an erasure can still empty it."""
+        self.remove_former()
+        for path, former in zip(_files_of(self.mirror), _files_of(self._former), strict=True):
             with contextlib.suppress(OSError):
-                os.truncate(path, 0)
-        self.remove_mirror()
+                path.rename(former)
+
+    def remove_former(self) -> None:
+        for path in _files_of(self._former):
+            _wipe(path)
+
+    def intact_identity(self) -> tuple[int, int] | None:
+        """The ``file_identity`` of the mirror, or None if it is missing or being deleted."""
+        with contextlib.suppress(OSError):
+            if self.mirror.stat().st_size:
+                return file_identity(self.mirror)
+        return None
 
     def remove_all(self) -> None:
-        self.wipe_mirror()
+        self.remove_mirror()
+        self.remove_former()
         shutil.rmtree(self._folder, ignore_errors=True)
 
 
 def remove_mirrors(directory: Path) -> None:
     """Delete the indexes of all spaces."""
     with contextlib.suppress(OSError):
-        for path in list((directory / FOLDER).glob(_MIRROR_FILES)):
-            path.unlink()
+        for path in sorted((directory / FOLDER).glob(_MIRROR_FILES)):
+            clear_token(path.with_name(TOKEN))
+            _wipe(path)
+
+
+def _wipe(path: Path) -> None:
+    """Empty and delete a file, so that an idle reader which has it open keeps neither its content nor its space.
+
+    Clear the token first, and wipe a database before its log. A busy reader then notices (``MirrorReader``).
+    """
+    with contextlib.suppress(OSError):
+        if not path.name.endswith("-shm"):  # it is mapped, and has no content
+            os.truncate(path, 0)
+    with contextlib.suppress(OSError):
+        path.unlink()
+
+
+def _files_of(database: Path) -> list[Path]:
+    return [database.with_name(database.name + suffix) for suffix in _SUFFIXES]
 
 
 def has_mirrors(directory: Path) -> bool:

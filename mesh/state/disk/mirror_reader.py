@@ -35,6 +35,7 @@ class MirrorReader:
         self.epoch = epoch
         self.is_open = True
         self._files = files
+        self._identity = files.intact_identity()
         self._token = map_token(files.token)
         self._known: tuple[bytes, Catalog] | None = None  # a value of the token, and the catalog of its commit
         self._idle: list[Connection] = []
@@ -90,7 +91,10 @@ class MirrorReader:
             if self._token[:] != token or not token.startswith(self.epoch):
                 raise NotCurrent
             self._known = (token, catalog)
-            return work(connection, catalog)
+            result = work(connection, catalog)
+            if self._token[:] != token and self._files.intact_identity() != self._identity:
+                raise NotCurrent  # the file may have been emptied meanwhile, and SQLite reads missing pages as zeros
+            return result
         finally:
             connection.commit()  # it keeps the temporary views
 

@@ -223,7 +223,7 @@ class Indexes:
             return None
         if mirror.is_in_file and unusable is not None and unusable == file_identity(files.mirror):
             mirror.save(self._state.doc)
-            files.remove_mirror()  # the open connection keeps the rows until they are copied
+            files.retire_mirror()
             self._open_file(mirror)
         elif not mirror.is_in_file and self._may_use_file:
             self._open_file(mirror)
@@ -295,7 +295,7 @@ class Indexes:
         if self._mirror is not None:
             self._mirror.close()
         if self._files is not None:
-            self._files.wipe_mirror()
+            self._files.remove_mirror()
         self.wake()
 
     def _on_failure(self, failure: Exception) -> None:
@@ -370,6 +370,8 @@ class Indexes:
             if not self._state.doc.is_in_transaction:
                 self._mirror.save(self._state.doc)
             self._mirror.close(is_intact=True)
+        if self._files is not None:
+            self._files.remove_former()
 
     def remove(self) -> None:
         """Delete the indexes of a space that was dropped or closed."""
