@@ -78,7 +78,7 @@ test-releases: $(STAMP)
 
 test-previous: $(STAMP) $(PREVIOUS)/.installed
 	GOSSAMER_PREVIOUS_PYTHON=$(abspath $(PREVIOUS))/bin/python \
-	  $(BIN)/python -m pytest --numprocesses auto -m previous tests/released $(TESTS)
+	  $(BIN)/python -m pytest --numprocesses auto -m previous tests/released tests/mesh/read_paths $(TESTS)
 
 test-regressions: $(STAMP)
 	$(BIN)/python -m pytest --numprocesses auto -m regression tests/regressions $(TESTS)

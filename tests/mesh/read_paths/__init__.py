@@ -1,0 +1,1 @@
+"""Every way to read a table, compared with plain Python."""

@@ -1,0 +1,99 @@
+"""During a rolling upgrade, a client reads the tables of a member that runs the other release."""
+
+import os
+import pickle
+import subprocess
+from contextlib import ExitStack, contextmanager
+from random import Random
+
+import pytest
+
+from gossamer import Client, Node
+from tests.mesh.read_paths.oracle import RAISES, STORED, Oracle
+from tests.mesh.read_paths.other_release import SECRET, keep_to_earlier_values, probe_of
+from tests.mesh.read_paths.places import Place
+from tests.released.conftest import previous_python as previous_python
+from tests.test_docs import ROOT
+
+pytestmark = [pytest.mark.released, pytest.mark.previous]
+
+# The checkout is last on the path, so that only the tests come from there.
+PROGRAM = f"""
+import runpy, sys
+sys.path.append({str(ROOT)!r})
+runpy.run_module("{__package__}.other_release", run_name="__main__")
+"""
+
+
+@pytest.fixture(autouse=True)
+def earlier_values(monkeypatch):
+    keep_to_earlier_values(monkeypatch.setitem)
+
+
+@contextmanager
+def earlier(python, folder, *arguments):
+    environment = os.environ | {"PYTHONPATH": "", "XDG_STATE_HOME": str(folder)}
+    options = {"cwd": folder, "env": environment, "stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen([python, "-c", PROGRAM, *arguments], **options) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def send(process, value):
+    pickle.dump(value, process.stdin)
+    process.stdin.flush()
+
+
+def is_plain(probe, stored):
+    return not probe.version.has_code and not Oracle(probe, stored).invalid()
+
+
+def drawn_records(rng):
+    share = rng.choice([0, 0, 0.1])
+    values = {name: STORED[name] if rng.random() < 0.3 else STORED[name][:-1] for name in STORED}
+    return {
+        f"r{number}": {name: rng.choice(values[name]) for name in STORED if name == "note" or rng.random() >= share}
+        for number in range(rng.choice([3, 20, 100]))
+    }
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_client_reads_from_an_earlier_member(tmp_path, previous_python, seed):
+    rng = Random(seed)
+    stored = drawn_records(rng)
+    with ExitStack() as exits:
+        member = exits.enter_context(earlier(previous_python, tmp_path, "member"))
+        place = Place(exits.enter_context(Client(pickle.load(member.stdout), secret=SECRET)))
+        place.call("put", stored)
+        for number in rng.sample(range(10_000), 40):
+            probe = probe_of(number, stored)
+            oracle = Oracle(probe, stored)
+            for read, outcome in place.call("read", probe).items():
+                if read != "sql" or is_plain(probe, stored):
+                    assert outcome == oracle.expected(read), (read, probe, stored)
+                elif probe.strict is not False:  # the member can show neither unfit nor converted records
+                    assert outcome in (oracle.expected(read), RAISES), (probe, stored)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_an_earlier_client_gets_the_answers_of_its_own_release(tmp_path, previous_python, seed):
+    rng = Random(seed)
+    stored = drawn_records(rng)
+    with ExitStack() as exits:
+        old = exits.enter_context(earlier(previous_python, tmp_path, "member"))
+        new = exits.enter_context(Node(data=tmp_path / "data", listen="127.0.0.1:0", discovery=False, secret=SECRET))
+        addresses = (pickle.load(old.stdout), new.addresses[0])
+        clients = [exits.enter_context(earlier(previous_python, tmp_path, "client", it)) for it in addresses]
+        for client in clients:
+            send(client, stored)
+        for number in rng.sample(range(10_000), 40):
+            probe = probe_of(number, stored)
+            for client in clients:
+                send(client, number)
+            before, after = (pickle.load(client.stdout) for client in clients)
+            if not is_plain(probe, stored):
+                del before["sql"]  # it follows the member's rules for unfit records
+            if probe.version.validator != "converts":  # for which a member of 0.8 has compared the stored values
+                assert before.items() <= after.items(), (probe, stored)
