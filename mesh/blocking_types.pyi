@@ -42,6 +42,8 @@ from gossamer.mesh.control.client.blocking_reads import Other as Other_
 from gossamer.mesh.control.client.blocking_table import Other as Other__
 from gossamer.mesh.control.client.sql import T as T_________
 from gossamer.mesh.control.client.table import ClientTable
+from gossamer.mesh.control.state_requests import Level
+from gossamer.mesh.control.sync_requests import SyncStatus
 from gossamer.mesh.core.handles import T as T__
 from gossamer.mesh.core.membership import Member
 from gossamer.mesh.core.messenger import MessageHandlerT
@@ -93,7 +95,6 @@ from gossamer.mesh.protocol.facts import Fact
 from gossamer.mesh.protocol.joining import JoinState
 from gossamer.mesh.shared_methods import T
 from gossamer.mesh.state.listener import ValueChange
-from gossamer.mesh.state.members.quorum import Level
 from gossamer.mesh.state.replica.logs.rejected_writes import LostWrite
 from gossamer.mesh.state.space import T as T_____
 from gossamer.mesh.state.sql import T as T_______
@@ -844,6 +845,11 @@ class BlockingClient:
         self, statement: str, /, *parameters: Any, returns: type[Row], space: str = "main"
     ) -> BlockingClientLiveQuery[list[Row]]: ...
     def transaction(self, space: str = "main") -> AbstractContextManager[None]: ...
+    def to_sqlite(self, path: str | PathLike[str], *, space: str = "main") -> None: ...
+    def sync_status(self, *, space: str = "main") -> SyncStatus: ...
+    def confirm(
+        self, level: Level = "quorum", timeout: float | timedelta | None = 5.0, *, disks: int = 0, space: str = "main"
+    ) -> None: ...
     def batch(self) -> AbstractContextManager[BlockingClientBatch]: ...
     @property
     def blobs(self) -> BlockingBlobs: ...

@@ -201,6 +201,7 @@ CALLS: dict[str, Callable[[Any, Any], Any]] = {
     "ClientBatch.save": lambda it, node: it.save(node.table(fresh(), Card), "a", Card("milk"), base=Card()),
     "ClientBatch.delete": lambda it, node: it.delete(node.table(fresh(), Card), "a"),
     "Client.sql": lambda it, _: it.sql("SELECT 1"),
+    "Client.to_sqlite": lambda it, _: it.to_sqlite(f"{fresh()}.db"),
     "Client.live": lambda it, _: it.live("SELECT 1"),
     "ClientTable.expire": lambda it, _: it.expire(before="a"),
     "ClientTable.fill": lambda it, _: it.fill("rank", lambda card: 1),
