@@ -8,14 +8,17 @@ from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 
+from gossamer.crdt.tables.rows import Rows
+from gossamer.crdt.tables.unique import Constraint, Fields
 from gossamer.mesh.control import requests
 from gossamer.mesh.control.table_read_requests import TableRead
-from gossamer.mesh.control.table_requests import TableWrite, has_space
+from gossamer.mesh.control.table_requests import Plain, TableWrite, has_space
 from gossamer.mesh.core.control_request import ControlRequest, ControlStream
 from gossamer.mesh.trust.policy import Need
 
 if TYPE_CHECKING:
     from gossamer.mesh.core.node import CoreNode
+    from gossamer.mesh.state.space import Space
 
 IDS_TOGETHER = 1024  # in one item of a stream
 
@@ -48,6 +51,28 @@ class UniqueWrite(ControlRequest, frozen=True, dict=True, tag="table-unique-writ
 
     async def answer(self, node: CoreNode) -> Any:
         return await self._decoded.answer(node)
+
+
+class FindHolders(TableRead, frozen=True, tag="table-holders"):
+    """For each of ``records``, the ids of the stored ones that equal it in ``fields``."""
+
+    is_new = True
+
+    fields: Fields
+    records: list[Plain]
+
+    @property
+    def constraint(self) -> Constraint:
+        return Constraint(self.table.key, self.table.model, self.fields)
+
+    async def prepare(self, node: CoreNode, space: Space) -> None:
+        await space._indexed_for([self.constraint])
+
+    def read(self, rows: Rows, space: Space | None) -> Any:
+        constraint = self.constraint
+        wanted = [*map(constraint.values_of, self.records)]
+        holders = constraint.holders(rows.doc, filter(None, wanted))
+        return [[] if values is None else holders.get(values, []) for values in wanted]
 
 
 class ListDuplicates(TableRead, ControlStream, frozen=True, tag="table-duplicates"):

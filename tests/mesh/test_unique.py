@@ -186,6 +186,60 @@ def test_writes_and_duplicates_match_plain_python_across_partitions(seed):
                     assert [(it.fields, it.ids) for it in found] == groups_in(contents(site))
 
 
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(4))
+def test_each_write_of_a_block_is_checked_at_once_against_plain_python(seed):
+    rng = Random(seed)
+    with World(seed=seed) as world:
+        (member,) = start(world, 1, lambda agent: None)
+        site = Site(world, member, rng)
+
+        async def block(users, depth):
+            """Return the records that it leaves. A third of the blocks fail."""
+            before = users
+            try:
+                async with site.host.node.transaction():
+                    for _ in range(6):
+                        users = await (block(users, depth + 1) if depth < 2 and rng.random() < 0.2 else write(users))
+                    if rng.random() < 0.33:
+                        raise ZeroDivisionError
+            except ZeroDivisionError:
+                return before
+            return users
+
+        async def write(users):
+            kinds = [site.put, site.put, site.update, site.swap, site.save, site.delete]
+            written, run = (rng.choice(kinds) if len(users) > 1 else site.put)(site.remote, users)
+            after = {id: user for id, user in (users | written).items() if user is not None}
+            refused = new_groups(users, after)
+            if not refused:
+                await run()
+                return after
+            with pytest.raises(Duplicate) as raised:
+                await run()
+            assert (raised.value.fields, tuple(sorted(raised.value.ids))) in refused
+            return users
+
+        users = {}
+        for _ in range(15):
+            users = world.run_in(site.host, block(users, 0))
+            assert world.run_in(site.host, site.remote.select()) == users
+
+
+def test_a_commit_is_refused_if_the_node_has_taken_a_value_meanwhile(world):
+    (member,) = start(world, 1, lambda agent: None)
+    site = Site(world, member, Random(0))
+
+    async def block():
+        async with site.host.node.transaction():
+            await site.remote.put("ann", User("a"))
+            site.own["ben"] = User("a")
+
+    with pytest.raises(Duplicate):
+        world.run_in(site.host, block())
+    assert [*site.own] == ["ben"]
+
+
 @pytest.fixture
 def users():
     return Document("a").table("users", User, unique=UNIQUE, trash=True)

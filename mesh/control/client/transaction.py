@@ -15,6 +15,7 @@ from gossamer.crdt.tables.expiry import timed_id
 from gossamer.crdt.tables.reading import ABSENT
 from gossamer.crdt.tables.rows import View
 from gossamer.crdt.tables.table_reader import NOTHING_WRITTEN, Written
+from gossamer.mesh.control.client.block_unique import BlockUnique
 from gossamer.mesh.control.client.connection import Connection
 from gossamer.mesh.control.client.held_turn import HeldTurn
 from gossamer.mesh.control.client.table_memory import TableMemory
@@ -61,6 +62,7 @@ class Transaction:
         self._is_space_fixed = False
         self._held: HeldTurn | None = None
         self._written: dict[str, dict[str, Value]] = {}  # the result of ``steps``, by key and id
+        self._unique = BlockUnique()
         self._reads: Digests = {}
         self._read_count = 0
         self._stamp = 0  # of the latest new id
@@ -155,22 +157,26 @@ class Transaction:
             unwritten = [id for id in table_ids if id not in self.written(table._key)]
             stored.setdefault(table._key, {}).update(await table._committed(unwritten))
         check_open()
-        start = len(self.steps)
-        try:
-            for table, write in writes:
-                written = self._written.setdefault(table._key, {})
-                is_first = write.id not in written
-                before = stored[table._key].get(write.id, ABSENT) if is_first else written[write.id]
-                after = _result_of(table, write, before)
-                self.steps.append(Step(table, write, before, after, is_first))
-                written[write.id] = after
-        except BaseException:
-            self.undo(start)
-            raise
-        return self.steps[start:]
+        steps = []
+        outcome: dict[tuple[str, str], Value] = {}  # by key and id
+        for table, write in writes:
+            records = stored[table._key]
+            written = self.written(table._key)
+            is_first = write.id not in written and (table._key, write.id) not in outcome
+            before = outcome.get((table._key, write.id), written.get(write.id, records.get(write.id, ABSENT)))
+            after = outcome[table._key, write.id] = _result_of(table, write, before)
+            steps.append(Step(table, write, before, after, is_first))
+        # Before they are laid over the reads, since other tasks of the block run while this waits.
+        await self._unique.check(steps, self.steps, self.written)
+        check_open()
+        self.steps += steps
+        for (key, id), after in outcome.items():
+            self._written.setdefault(key, {})[id] = after
+        return steps
 
     def undo(self, start: int) -> None:
         """Remove the steps from the index ``start`` on."""
+        self._unique.undo(start)
         while len(self.steps) > start:
             step = self.steps.pop()
             written = self._written.get(step.table._key, {})
