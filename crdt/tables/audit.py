@@ -83,7 +83,8 @@ def _disagreements(model: DescribedModel, plain: Value) -> frozenset[str]:
         record = model.model.converted(plain)
     except InvalidValue:
         # An unfit cell explains the refusal, and has a mark. Without one, any of these fields may be the cause.
-        return _AGREED if model.unfit_fields(plain) else model.audited
+        # The texts cannot be checked either way.
+        return frozenset(model.texts) if model.unfit_fields(plain) else model.audited
     names = []
     for name in model.audited:
         column = model.columns.get(name)
@@ -97,7 +98,15 @@ def _disagreements(model: DescribedModel, plain: Value) -> frozenset[str]:
         if column.is_scalar:
             is_same = type(shown) is type(stored) and shown == stored
         else:
-            is_same = cell_or_null(shown) == column.cell(stored)
+            is_same = cell_or_null(shown) == column.cell(stored) and _is_its_text(model, name, shown, stored)
         if not is_same:
             names.append(name)
     return frozenset(names) if names else _AGREED
+
+
+def _is_its_text(model: DescribedModel, name: str, shown: object, stored: object) -> bool:
+    """Whether a value is stored as the text by which queries compare it, if they do."""
+    try:
+        return name not in model.texts or model.texts[name].text_of(shown) == stored
+    except KeyError:
+        return False

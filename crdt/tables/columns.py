@@ -23,7 +23,7 @@ from gossamer.crdt.tables.model import known_fields
 from gossamer.crdt.tables.outline import FieldOutline, TypeOutline, shape_outlines
 from gossamer.crdt.tables.outlined_model import OUTLINES_CACHED, OutlinedModel, missing_field, read_value
 from gossamer.crdt.tables.query import order_key
-from gossamer.crdt.tables.shape import Shape
+from gossamer.crdt.tables.shape import REGISTER, Shape
 
 FIELDS_MAX = 600  # that get a column. Those of two models then fit SQLite's 2,000 columns
 
@@ -177,3 +177,6 @@ def _has_only_json(outline: TypeOutline) -> bool:
     """Whether its values are written as JSON without a conversion."""
     parts = (*outline.parts, *(field.type for field in outline.fields))
     return outline.kind in _JSON_KINDS and all(map(_has_only_json, parts))
+
+
+TEXT_COLUMN = StoredColumn(FieldOutline("", "", TypeOutline("str")), REGISTER)  # compares like any column of texts

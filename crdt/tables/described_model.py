@@ -23,10 +23,10 @@ from gossamer.crdt.tables.outline import (
 from gossamer.crdt.tables.outlined_model import OutlinedModel, outlined_model
 from gossamer.crdt.tables.query import Query, Range
 from gossamer.crdt.tables.shape import without_none
+from gossamer.crdt.tables.text_fields import COMPARISONS, TextBase, text_base
 from gossamer.crdt.typed.fields import TYPES_CACHED
 from gossamer.crdt.typed.forms import Form
 
-_COMPARISONS = ("__eq__", "__ne__", "__lt__", "__le__", "__gt__", "__ge__")
 _PLAIN_SCALARS = (str, int, float, bool, bytes, NoneType)
 
 
@@ -35,7 +35,7 @@ class DescribedModel:
 
     ``audited`` has the fields that the class may show otherwise than their columns, or refuse although those fit.
     ``compared`` has those whose values compare like the values of their columns, and ``ranged`` those of them for which
-    that includes ``<``.
+    that includes ``<``. ``texts`` has the others that can be compared as texts.
     """
 
     def __init__(self, model: Model) -> None:
@@ -49,6 +49,7 @@ class DescribedModel:
         self.columns = {name: it for name, it in stored_columns(self.outlined).items() if name in model.forms}
         self.compared: set[str] = set()
         self.ranged: set[str] = set()
+        self.texts: dict[str, TextBase] = {}
         for name, form in model.forms.items():
             column = self.columns.get(name)
             if column is None or _is_property(model.cls, name) or not all(map(_has_plain_choices, form.below())):
@@ -59,6 +60,9 @@ class DescribedModel:
                     self.ranged.add(name)
             elif column.field.type.kind == "any" and all(map(_is_plain_scalar, form.below())):
                 self.compared.add(name)
+            elif column.field.type.kind == "any" and (base := text_base(without_none(form).cls)) is not None:
+                self.texts[name] = base
+                audited.add(name)
         self.audited = frozenset(audited)
         self._leaves = {name for name in self.ranged if self.columns[name].field.type.cls is not None}
 
@@ -66,8 +70,16 @@ class DescribedModel:
         """Whether ``query`` means the same for the columns, as most do."""
         return self._leaves.issuperset(query.conditions) and (query.order is None or query.order in self._leaves)
 
+    def can_order(self, name: str) -> bool:
+        return name in self.compared or (name in self.texts and self.texts[name].is_ordered)
+
     def column_condition(self, name: str, wanted: Any) -> Any:
         """Return a condition in terms of the field's column. Raises ``KeyError`` if only the class can test it."""
+        base = self.texts.get(name)
+        if base is not None and type(wanted) is not Range:
+            return base.text_of(wanted)
+        if base is not None and base.is_ordered:
+            return Range(base.text_of(wanted.low), base.text_of(wanted.high))
         if name not in (self.ranged if type(wanted) is Range else self.compared):
             raise KeyError(name)
         if self.columns[name].field.type.kind != "choice":
@@ -116,7 +128,7 @@ def _has_plain_choices(form: Form) -> bool:
 
 def _has_own_comparison(form: Form) -> bool:
     choices = without_none(form).choices
-    return any(isfunction(getattr(type(choice), method)) for choice in choices for method in _COMPARISONS)
+    return any(isfunction(getattr(type(choice), method)) for choice in choices for method in COMPARISONS)
 
 
 def _is_plain_scalar(form: Form) -> bool:

@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from gossamer.crdt.tables.cells import UTC_SUFFIX, Cell
-from gossamer.crdt.tables.columns import UNDECIDED, UNFIT, StoredColumn, stored_columns
+from gossamer.crdt.tables.columns import TEXT_COLUMN, UNDECIDED, UNFIT, StoredColumn, stored_columns
 from gossamer.crdt.tables.listing import NO_ROWS, Listing, Row, unpack_record
 from gossamer.crdt.tables.mirror_database import PARAMETERS_MAX, Connection, placeholders
 from gossamer.crdt.tables.mirror_table import Layout, TableNames, changes_since
@@ -123,6 +123,8 @@ class Lookup:
         filter = _Filter(not search.is_partial)
         for name, wanted in query.conditions.items():
             column, number = self._column(name)
+            if name in search.texts:
+                column = TEXT_COLUMN
             if type(wanted) is Range:
                 self._add_range(filter, column, number, wanted)
                 continue
@@ -133,7 +135,7 @@ class Lookup:
                 filter.terms.append(f"c{number} IS ?")
                 filter.cells.append(cell)
                 filter.has_indexed_key |= number in self.layout.indexed
-        if query.order is not None and not self._column(query.order)[0].is_ordered:
+        if query.order is not None and not (self._column(query.order)[0].is_ordered or query.order in search.texts):
             filter.is_decisive = False
         if search.after is not None:
             filter.terms.append("id > ?")

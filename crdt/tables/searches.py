@@ -25,7 +25,8 @@ class Search(msgspec.Struct, frozen=True):
 
     ``summed``: the field of a sum. ``checked``: further fields, whose unfit cells make a record doubtful.
     ``is_partial``: the caller has conditions or an order of its own. ``without``: the ids that the caller decides
-    itself. ``after``: only greater ids count.
+    itself. ``after``: only greater ids count. ``texts``: the fields without a type that hold only texts and None,
+    except in those ids.
     """
 
     result: Literal["records", "ids", "count", "sum"]
@@ -35,6 +36,7 @@ class Search(msgspec.Struct, frozen=True):
     is_partial: bool = False
     without: Collection[str] = ()
     after: str | None = None
+    texts: Collection[str] = ()
 
 
 class Found(msgspec.Struct):
@@ -47,6 +49,7 @@ class Found(msgspec.Struct):
     result: Any
     doubtful: Any
     skipped: int = 0
+    is_later: bool = False  # it may show a later state than the answers before it
 
 
 class Fetch(NamedTuple):

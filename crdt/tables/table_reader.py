@@ -38,6 +38,8 @@ Overlay: TypeAlias = dict[str, Sequence[Cell] | None]  # the cells that replace 
 
 NOTHING_WRITTEN: Written = MappingProxyType({})
 
+REPEATS_MAX = 20  # of a search at a member, while its exceptions change
+
 _NO_RECORDS = Query({}, limit=0)
 _id_of = itemgetter(0)
 _packed_of = itemgetter(1)
@@ -224,6 +226,21 @@ class TableReader:
         if self.described.audited:
             known = yield from self._known(audit, _fields_read(query, summed), written, checked)
         found = yield self._in_columns(result, query, summed, checked, [*known] if known else ())
+        # A member answers each request from another state. If it has changed an exception meanwhile, the answer could
+        # show a part of a transaction.
+        repeats = 0
+        while found.is_later and self.described.audited:
+            earlier = known
+            known = yield from self._known(audit, _fields_read(query, summed), written, checked)
+            if known == earlier:
+                break
+            repeats += 1
+            if repeats > REPEATS_MAX:
+                raise InvalidValue(
+                    f"other writers keep changing records of {self.key!r} that its model converts or refuses: try "
+                    "again, or run the query in a transaction"
+                )
+            found = yield self._in_columns(result, query, summed, checked, [*known])
         if not known and found.doubtful is NO_ROWS:
             return found, ()
         return found, self._matching(query, _fields_read(query, summed), _all_exceptions(known, found.doubtful))
@@ -243,7 +260,7 @@ class TableReader:
             except KeyError:
                 withheld.append(name)
         order = query.order
-        if order is not None and order not in model.compared:
+        if order is not None and not model.can_order(order):
             withheld.append(order)
             order = None
         if summed is not None and not (summed in model.compared and model.columns[summed].field.type.cls):
@@ -251,7 +268,7 @@ class TableReader:
             summed = None
         unfit = [name for name in (*withheld, *checked) if name in model.columns] if withheld or checked else ()
         translated = Query(conditions, order, query.is_descending, query.offset, query.limit)
-        return Search(result, translated, summed, unfit, bool(withheld), without)
+        return Search(result, translated, summed, unfit, bool(withheld), without, texts=model.texts.keys())
 
     def _matching(
         self, query: Query, fields: Collection[str], stored: Iterator[tuple[str, Value]]

@@ -7,6 +7,8 @@ from contextlib import closing
 from dataclasses import dataclass, make_dataclass
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
+from ipaddress import IPv4Address
+from pathlib import PurePosixPath
 from typing import Any
 from uuid import UUID
 
@@ -225,3 +227,16 @@ def test_threads_may_query_a_document_without_a_node_at_once():
     for thread in threads:
         thread.join()
     assert counts == [500] * 4
+
+
+@pytest.mark.parametrize("cls", [PurePosixPath, IPv4Address])
+def test_a_path_or_an_address_is_found_without_building_the_other_records(cls):
+    built = []
+    model = make_dataclass("Item", [("value", cls)], namespace={"__post_init__": lambda item: built.append(item.value)})
+    table = Document("a").table("t", model, index="value")
+    values = {str(number): cls(f"10.0.0.{number}") for number in range(20)}
+    table.update({id: model(value) for id, value in values.items()})
+    assert list(table.where(value=values["3"])) == ["3"]
+    built.clear()
+    assert list(table.where(value=values["7"])) == ["7"]
+    assert built == [values["7"]]

@@ -64,6 +64,7 @@ class MemberReads:
             found = Found(result, Listing(answer["doubtful"]), answer["skipped"])
         else:
             found = await self._from_earlier_member(search, fields, answer)
+        found.is_later = "skipped" in answer or "is_large" in answer  # to ask one of 0.8 again would read all records
         if type(found.result) is bytes:  # a sum beyond 64 bits
             found.result = unpack_record(found.result)
         elif search.summed is not None and type(found.result) is str:
