@@ -21,6 +21,7 @@ from gossamer.sim.loop.loop import SimLoop
 from gossamer.sim.machine.ambient import REPLACEMENTS, Ambient
 from gossamer.sim.machine.machine import Process
 from gossamer.sim.node import SimNode
+from gossamer.sim.process.file_guard import FileGuard
 from gossamer.sim.process.real_sockets import IN_NATIVE_CODE, RealSockets
 from gossamer.sim.process.scheduler import Scheduler
 from gossamer.sim.process.streams import ReplacedStreams
@@ -72,6 +73,10 @@ class TimeControl:
     @cached_property
     def _real_sockets(self) -> RealSockets:
         return RealSockets(self.scheduler)
+
+    @cached_property
+    def _file_guard(self) -> FileGuard:
+        return FileGuard(self._real_sockets.shared_paths)
 
     def start_hosts(self) -> None:
         """Let new hosts start, before the test uses one. They start together, so that each finds the others."""
@@ -239,8 +244,11 @@ class TimeControl:
         drive = self.scheduler.drive if self._skipper is None else partial(self._skipper.drive, goal=goal)
         stdout = sys.stdout
         stderr = sys.stderr
-        watch = nullcontext() if self._is_still_until(until) else self._real_sockets
-        with interruptible(self.loop.failures), self.loop.entered(), watch:
+        is_still = self._is_still_until(until)
+        sockets = nullcontext() if is_still else self._real_sockets
+        files = nullcontext() if is_still else self._file_guard
+        # The sockets come first, since they gain the privileges for both.
+        with interruptible(self.loop.failures), self.loop.entered(), sockets, files:
             REPLACEMENTS.running = self._ambient
             try:
                 reached = drive(until, partial(self._check_step, done) if self.on_step else done)

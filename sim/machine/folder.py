@@ -22,6 +22,7 @@ from tempfile import TemporaryDirectory
 from urllib.parse import quote, unquote
 
 from gossamer.sim.base.place import is_of_library
+from gossamer.sim.machine.read_only import add_own_folder, forget_own_folder
 
 LINKS_MAX = 40  # followed in one path, as on Linux
 COPIED_BYTES_MAX = 1 << 20  # a larger real file is read in place until its first write
@@ -65,6 +66,7 @@ class Folder:
             self._temporary = TemporaryDirectory(prefix=_PREFIX, ignore_cleanup_errors=True)
             base = Path(self._temporary.name).resolve()
             self._real_base = str(base)
+            add_own_folder(self._real_base)
             (base / "tmp").mkdir()
             (base / "root").mkdir()
         return self._real_base
@@ -310,6 +312,7 @@ class Folder:
         """Delete the copy. The next use begins with the real files again."""
         if self._temporary is not None:
             self._temporary.cleanup()
+            forget_own_folder(self._real_base)
         self._temporary = None
         self._origins.clear()
         self._sources.clear()

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import _thread
 import ctypes
+import io
+import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from functools import partial
 from typing import Any, ClassVar
 
 from gossamer.sim.machine.machine import Process
+from gossamer.sim.machine.read_only import exempt
 from gossamer.sim.process.scheduler import Scheduler
 from gossamer.sim.process.stand_ins import STAND_INS, F, Function
 
@@ -59,7 +61,10 @@ def file_stand_in(owner: object, *names: str, for_test: Callable[..., object] | 
     """Like ``stand_in``, for a call on files. If the test itself calls, ``for_test`` first gets the arguments."""
 
     def register(function: F) -> F:
-        make = partial(dispatching_files, function, for_test)
+        def make(original: Function) -> Function:
+            is_system_call = owner is os or owner is io.FileIO
+            return dispatching_files(function, for_test, exempt(original) if is_system_call else original)
+
         STAND_INS.extend((owner, name, make) for name in names if hasattr(owner, name))
         return function
 

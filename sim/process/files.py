@@ -24,6 +24,7 @@ from gossamer.sim.machine.folder import status_of
 from gossamer.sim.machine.machine import Machine, Process
 from gossamer.sim.process.file_calls import Unscheduled, allow_new_constructor, file_stand_in
 from gossamer.sim.process.open_files import Descriptor, OpenFiles
+from gossamer.sim.process.open_files_of_test import note_opening, refuse_file_of_test
 from gossamer.sim.process.paths import (
     Target,
     changing,
@@ -63,10 +64,14 @@ def _open(scheduler: Scheduler, original: Function, *args: Any, **options: Any) 
 def _check_file_of_test(_: object, file: object = None, mode: object = "r", *args: object, **options: object) -> None:
     __tracebackhide__ = True
     refuse_if_private(file, only_reads="r" in str(mode))
+    if "r" not in str(mode) or "+" in str(mode):
+        note_opening()
 
 
 def _check_path_of_test(path: object, flags: int, *_: object, dir_fd: int | None = None, **options: object) -> None:
     __tracebackhide__ = True
+    if flags & _WRITES:
+        note_opening()
     if dir_fd is None:
         refuse_if_private(path, only_reads=not flags & os.O_CREAT)
 
@@ -192,6 +197,7 @@ def _machine(scheduler: Scheduler) -> Machine:
 def _write(scheduler: Scheduler, original: Function, file: Any, /, *args: Any, **options: Any) -> Any:
     """Write without ever blocking, because the file's buffer holds a real lock during this call."""
     if (entry := _entry(scheduler, file)) is None:
+        refuse_file_of_test(descriptor_of(file))
         return original(file, *args, **options)
     if entry.is_own:
         _raise_injected_fault(scheduler)
@@ -213,7 +219,9 @@ def _write(scheduler: Scheduler, original: Function, file: Any, /, *args: Any, *
 @file_stand_in(os, "ftruncate")
 def _truncate(scheduler: Scheduler, original: Function, file: Any, /, *size: int | None) -> Any:
     entry = _entry(scheduler, file)
-    if entry is not None and entry.is_own:
+    if entry is None:
+        refuse_file_of_test(descriptor_of(file))
+    elif entry.is_own:
         _before_change(scheduler, entry)
     result = original(file, *size)
     if entry is not None:

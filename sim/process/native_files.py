@@ -1,6 +1,7 @@
 """Adapts the compiled libraries that open a path themselves, so that they use the machine's own files.
 
-Their writes bypass the page cache, so a power cut loses none of them.
+Their writes bypass the page cache, so a power cut loses none of them. Other libraries cannot write outside of
+the machine's folder; see ``file_guard.py``.
 """
 
 from __future__ import annotations
@@ -10,17 +11,14 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cache, partial
-from pathlib import Path
 from typing import Any
 from weakref import ref
 
-from gossamer.sim.base.errors import NotSimulated
 from gossamer.sim.machine.machine import Process
 from gossamer.sim.process.app_modules import spec_of
 from gossamer.sim.process.file_calls import allow_new_constructor, dispatching_files
-from gossamer.sim.process.paths import is_real_for_machine, locate
+from gossamer.sim.process.paths import locate
 from gossamer.sim.process.scheduler import Scheduler
-from gossamer.sim.process.sql_paths import written_by_duckdb
 from gossamer.sim.process.stand_ins import Function, change_in_place
 
 
@@ -83,13 +81,8 @@ def _close_all(process: Process) -> None:
 
 @cache
 def _adapt_duckdb(duckdb: Any) -> None:
-    """Translate the path of a database. Other writes are refused, since SQL would read them back from real files."""
+    """Translate the path of a database. The paths in SQL lead to real files, which ``file_guard.py`` protects."""
     _replace(duckdb, _opening("database", _own_database), "connect")
-    for owner in (duckdb, duckdb.DuckDBPyConnection):
-        _replace(owner, _run_sql, "execute", "executemany", "sql", "query", "from_query")
-    _replace(duckdb.DuckDBPyRelation, _run_sql, "query")
-    _replace(duckdb.DuckDBPyRelation, _write_relation, "to_csv", "write_csv", "to_parquet", "write_parquet")
-    _replace(duckdb, _write_relation, "write_csv")
 
 
 def _own_database(scheduler: Scheduler, database: Any) -> Any:
@@ -98,33 +91,6 @@ def _own_database(scheduler: Scheduler, database: Any) -> Any:
             return database
         database = os.path.expanduser(database)  # noqa: PTH111 - as DuckDB does, and "" stays a database in memory
     return _own_path(scheduler, database)
-
-
-def _refuse_real_file(scheduler: Scheduler, path: Any) -> None:
-    __tracebackhide__ = True
-    if scheduler.process is None or (path and is_real_for_machine(scheduler, str(Path(path).expanduser()))):
-        return
-    file = "a file that is not named by a literal" if path is None else f"the real file {path}"
-    raise NotSimulated(
-        f"DuckDB would write {file}: give it an absolute path in the machine's tempfile.gettempdir(), or "
-        "host.path(name). To change a real file, name it in share=[Path(…)]"
-    )
-
-
-def _run_sql(scheduler: Scheduler, original: Function, /, *args: Any, **options: Any) -> Any:
-    __tracebackhide__ = True
-    for given in (*args, *options.values()):
-        sql = given.query if type(given).__name__ == "Statement" else given
-        for path in written_by_duckdb(sql) if isinstance(sql, str) else ():
-            _refuse_real_file(scheduler, path)
-    return original(*args, **options)
-
-
-def _write_relation(scheduler: Scheduler, original: Function, /, *args: Any, **options: Any) -> Any:
-    __tracebackhide__ = True
-    path = args[1] if len(args) > 1 else options.get("file_name", options.get("filename"))
-    _refuse_real_file(scheduler, path)
-    return original(*args, **options)
 
 
 # -- LMDB, h5py and pyarrow --------------------------------------------------------------------------------------------

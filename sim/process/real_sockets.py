@@ -72,7 +72,7 @@ class RealSockets:
         self._has_begun = False
         self._network: PrivateNetwork | None = None
         # What is shared with any machine counts, since a native thread does not tell its own.
-        self._shared_paths: list[str] = []
+        self.shared_paths: list[str] = []
         self._new_servers: list[tuple[str, int]] = []  # shared since time last passed
         self._servers: set[tuple[str, int]] = set()  # the earlier ones, by their numeric addresses
         self._tunnels: list[Tunnel] = []
@@ -137,7 +137,7 @@ class RealSockets:
 
     def share(self, shared: Shared) -> None:
         """Let native code reach these servers and Unix sockets from now on."""
-        self._shared_paths += shared.paths
+        self.shared_paths += shared.paths
         self._new_servers += shared.servers
 
     def _open_way_to(self, host: str, port: int) -> None:
@@ -164,14 +164,14 @@ class RealSockets:
         """Return the descriptors of all real sockets by their inodes, and let ``_has_changed`` compare with now."""
         if sys.platform == "linux":
             self._poller = select.poll()
-            for number in range(max(_all_descriptors(), default=0) + SPARE_NUMBERS):
+            for number in range(max(all_descriptors(), default=0) + SPARE_NUMBERS):
                 self._poller.register(number, 0)
             for tap in () if self._network is None else self._network.taps:
                 self._poller.register(tap, select.POLLIN)
             # Before the listing, so that nothing is missed in between. A waiting packet always counts as a change.
             self._last_poll = [found for found in self._poller.poll(0) if not found[1] & select.POLLIN]
         sockets = {}
-        for number in _all_descriptors():
+        for number in all_descriptors():
             with suppress(OSError):
                 status = os.fstat(number)
                 if stat.S_ISSOCK(status.st_mode):
@@ -243,7 +243,7 @@ class RealSockets:
             path = Path(os.path.realpath(found.peer)) if found.peer.startswith("/") else Path()
             if not found.peer or found.peer.startswith(_SYSTEM_SERVICES):
                 return True  # a pair of sockets, by which native threads wake each other
-            return any(path.is_relative_to(shared) for shared in self._shared_paths)
+            return any(path.is_relative_to(shared) for shared in self.shared_paths)
         if found.peer is None:
             return False
         if found.peer in self._servers or found.peer[1] == DNS_PORT:  # a look-up in a thread of the test may be seen
@@ -298,7 +298,7 @@ def _is_numeric(host: str) -> bool:
     return True
 
 
-def _all_descriptors() -> list[int]:
+def all_descriptors() -> list[int]:
     try:
         return [*map(int, os.listdir(_DESCRIPTORS))]  # noqa: PTH208 - twice as fast
     except OSError:

@@ -1,13 +1,11 @@
-"""Finds the expressions that name a file in SQL: SQLite's ATTACH and VACUUM INTO, and DuckDB's writes."""
+"""Finds the expressions that name a file in SQLite's ATTACH and VACUUM INTO."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from itertools import accumulate, pairwise
 
 _MENTION = re.compile("attach|vacuum", re.IGNORECASE)
-_MENTION_OF_DUCKDB = re.compile("attach|copy|export", re.IGNORECASE)
 _TOKEN = re.compile(
     r"""(?P<comment>--[^\n]*|/\*.*?(?:\*/|\Z))|(?:'[^']*')+|(?P<name>(?:"[^"]*")+|(?:`[^`]*`)+|\[[^]]*]|[^\W\d][\w$]*)"""
     r"|[?:@$]?\w+|[^\s\ufeff]",
@@ -29,29 +27,6 @@ def wrap_paths(sql: str, function: str) -> str:
             path = "'" + name.replace("'", "''") + "'"
         sql = f"{sql[:start].rstrip(' ')} {function}({path}){sql[end:]}"
     return sql
-
-
-def written_by_duckdb(sql: str) -> Iterator[str | None]:
-    """Yield the path of each COPY TO, EXPORT DATABASE and writable ATTACH, or ``None`` if it is not a literal."""
-    for tokens in _statements(sql) if _MENTION_OF_DUCKDB.search(sql) else ():
-        words = [token[0].upper() for token in tokens]
-        if words[:1] == ["COPY"] and words[1:3] != ["FROM", "DATABASE"]:
-            depths = accumulate((word == "(") - (word == ")") for word in words)
-            start = next((index for index, depth in enumerate(depths) if words[index] == "TO" and not depth), None)
-            if start is None:
-                continue
-            operand = tokens[start + 1 : start + 2]
-        elif words[:1] == ["EXPORT"] or (words[:1] == ["ATTACH"] and not _is_read_only(words)):
-            operand = [token for token in tokens if token[0].startswith("'")]
-        else:
-            continue
-        path = operand[0][0][1:-1].replace("''", "'") if operand and operand[0][0].startswith("'") else None
-        if path is None or (path and not path.startswith(":memory:")):
-            yield path
-
-
-def _is_read_only(words: list[str]) -> bool:
-    return any(word == "READ_ONLY" and following in (")", ",", "TRUE") for word, following in pairwise(words))
 
 
 def _statements(sql: str) -> Iterator[list[Token]]:

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from gossamer.sim.base.errors import SimError
+from gossamer.sim.machine.read_only import add_own_folder, forget_own_folder
 
 BASE_BYTES_MAX = 60  # the path of a Unix socket has at most 107
 COMMAND_WITHIN_S = 300
@@ -66,6 +67,7 @@ class Scratch:
 
     def __init__(self, account: dict[str, Any]) -> None:
         self.path = Path(tempfile.mkdtemp(prefix="gossamer-server-", dir=_base()))
+        add_own_folder(str(self.path))
         self._creator = os.getpid()
         self._is_removed = False
         # In sessions of their own, the programs do not get the terminal's Ctrl-C.
@@ -114,6 +116,7 @@ class Scratch:
             os.write(self._pipe, b"end\n")
             os.close(self._pipe)
             self._watchdog.wait()
+            forget_own_folder(str(self.path))
 
 
 @cache

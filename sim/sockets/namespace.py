@@ -29,7 +29,8 @@ _SIOCSIFFLAGS: Final = 0x8914
 _SIOCGSKNS: Final = 0x894C
 _SO_ATTACH_FILTER: Final = 26
 _CAPABILITY_VERSION: Final = 0x2008_0522
-_NETWORK_CAPABILITIES: Final = 1 << 10 | 1 << 12 | 1 << 13 | 1 << 21  # NET_BIND_SERVICE, NET_ADMIN, NET_RAW, SYS_ADMIN
+# NET_BIND_SERVICE, NET_ADMIN, NET_RAW and SYS_ADMIN, and SYS_CHROOT for the read-only view of the files.
+_CAPABILITIES: Final = 1 << 10 | 1 << 12 | 1 << 13 | 1 << 21 | 1 << 18
 _OWN_NAMESPACE: Final = Path("/proc/thread-self/ns/net")
 _IPV4_HEADER_BYTES: Final = 20
 _REAL_THREAD: Final = "gossamer: real network"
@@ -179,7 +180,7 @@ def _enter_user_namespace() -> None:
     for name, text in (("setgroups", "deny"), ("uid_map", f"{user} {user} 1"), ("gid_map", f"{group} {group} 1")):
         Path("/proc/self", name).write_bytes(text.encode())
     header = ctypes.create_string_buffer(struct.pack("Ii", _CAPABILITY_VERSION, 0))
-    _checked(_libc().capset(header, struct.pack("II16x", _NETWORK_CAPABILITIES, _NETWORK_CAPABILITIES)))
+    _checked(_libc().capset(header, struct.pack("II16x", _CAPABILITIES, _CAPABILITIES)))
 
 
 @cache

@@ -1,9 +1,12 @@
 """What the test has opened, such as by importing its app, lets no machine change a real file."""
 
+import csv
 import logging
+import os
 import sqlite3
 import sys
-from contextlib import closing
+from contextlib import ExitStack, closing
+from functools import partial
 from importlib import import_module
 
 import pytest
@@ -77,6 +80,54 @@ def test_a_shared_database_in_memory_belongs_to_one_process(name):
             a.crash()
             a.restart()
             assert on(world, a, add_row) == 1
+
+
+# Each takes the test's file, and returns what the machine calls.
+FILE_WRITES = {
+    "text": ("a", lambda file: lambda: file.write("new")),
+    "print": ("a", lambda file: lambda: print("new", file=file)),
+    "lines": ("ab", lambda file: lambda: file.writelines([b"new"])),
+    "csv": ("a", lambda file: partial(csv.writer(file).writerow, ["new"])),
+    "random access": ("r+b", lambda file: lambda: file.write(b"new")),
+    "truncate": ("r+", lambda file: lambda: file.truncate(1)),
+    "raw": ("ab", lambda file: lambda: file.raw.write(b"new")),
+    "descriptor": ("ab", lambda file: partial(os.write, file.fileno(), b"new")),
+}
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("is_opened_late", [False, True])
+@pytest.mark.parametrize("name", FILE_WRITES)
+def test_a_file_object_of_the_test_changes_only_a_shared_file(tmp_path, name, is_opened_late, kind):
+    path = tmp_path / "out"
+    path.write_text("old")
+    mode, prepare = FILE_WRITES[name]
+
+    def run(share):
+        with ExitStack() as files:
+            write = None if is_opened_late else prepare(files.enter_context(path.open(mode)))
+            with World(seed=0, share=share) as world:
+                node = machine(world, kind)
+                world.run_for(1)
+                on(world, node, write or prepare(files.enter_context(path.open(mode))))
+
+    with pytest.raises(NotSimulated, match=r"real file .*/out.*share=\[Path"):
+        run([])
+    assert path.read_text() == "old"
+    run([path])
+    assert path.read_text() != "old"
+
+
+def test_the_test_keeps_writing_to_its_own_file(tmp_path):
+    async def write():
+        print("meanwhile", file=file, flush=True)
+
+    with (tmp_path / "out").open("w") as file:
+        print("before", file=file)
+        with World(seed=0) as world:
+            world.run(write())
+        print("after", file=file)
+    assert (tmp_path / "out").read_text() == "before\nmeanwhile\nafter\n"
 
 
 APP = """

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from gossamer.sim import NotSimulated, World
+from gossamer.sim import NodeFailed, World
+from tests.sim.test_file_guard import needs_guard
 from tests.sim.test_host_disks import on
 from tests.sim.test_private_files import fingerprint
 
@@ -100,6 +101,7 @@ def test_each_machine_changes_its_own_copy(tmp_path, name):
     assert ADD[name](library, "data") == 3
 
 
+@needs_guard
 @pytest.mark.parametrize(
     "write",
     [
@@ -119,9 +121,45 @@ def test_duckdb_writes_other_files_only_where_it_needs_no_translation(tmp_path, 
 
     with World(seed=0) as world:
         assert on(world, world.host("a"), program)
-    with pytest.raises(NotSimulated, match="DuckDB would write the real file out"), World(seed=0) as world:
+    with pytest.raises(duckdb.Error, match=r"(?s)out.*share="), World(seed=0) as world:
         on(world, world.host("a"), write, duckdb, "out")
     assert not [*tmp_path.iterdir()]
+
+
+POLARS = {
+    "csv": lambda polars, path: polars.DataFrame({"v": [1]}).write_csv(path),
+    "parquet": lambda polars, path: polars.DataFrame({"v": [1]}).write_parquet(path),
+    "sink": lambda polars, path: polars.LazyFrame({"v": [1]}).sink_ipc(path),
+}
+
+
+@needs_guard
+@pytest.mark.parametrize("name", POLARS)
+def test_polars_writes_only_own_and_shared_files(tmp_path, name):
+    polars = pytest.importorskip("polars")
+    write = POLARS[name]
+    write(polars, "old")  # so its threads are older than the world
+    before = fingerprint(tmp_path)
+    for path in ("old", "new", tmp_path / "new"):
+        with pytest.raises(OSError, match=rf"(?s){Path(path).name}.*share="), World(seed=0) as world:
+            on(world, world.host("a"), write, polars, path)
+    with World(seed=0) as world:
+        host = world.host("a")
+        on(world, host, write, polars, host.path("own"))
+        assert on(world, host, Path("own").read_bytes) == Path("old").read_bytes()
+    assert fingerprint(tmp_path) == before
+    with World(seed=0, share=[Path("new")]) as world:
+        on(world, world.host("a"), write, polars, "new")
+        write(polars, "of the test")
+    assert Path("new").read_bytes() == Path("of the test").read_bytes() == Path("old").read_bytes()
+
+
+def test_polars_does_not_write_to_a_file_object_of_the_test():
+    polars = pytest.importorskip("polars")
+    refusal = pytest.raises((NodeFailed, OSError), match=r"(?s)out.*share=")  # Polars may wrap the error
+    with Path("out").open("wb") as file, refusal, World(seed=0) as world:
+        on(world, world.host("a"), POLARS["csv"], polars, file)
+    assert Path("out").read_bytes() == b""
 
 
 APP = """
