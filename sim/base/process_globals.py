@@ -4,18 +4,24 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import Any, ClassVar, TypeVar
+from typing import Any, TypeVar
 
 T = TypeVar("T")
+
+# Not an attribute of the class: each assignment to one makes Python discard its caches for all subclasses.
+_active: ProcessGlobals | None = None
+
+
+def active_globals() -> ProcessGlobals | None:
+    """The globals that are in place, or ``None`` for the test's."""
+    return _active
 
 
 class ProcessGlobals(ABC):
     """A context manager that puts the globals of one process in place of the test's, for one turn of a thread.
 
-    At most one is ``active``. Turns may nest, as when one process restarts another.
+    At most one is active. Turns may nest, as when one process restarts another.
     """
-
-    active: ClassVar[ProcessGlobals | None] = None
 
     def __init__(self) -> None:
         self._interrupted: list[ProcessGlobals | None] = []
@@ -23,11 +29,12 @@ class ProcessGlobals(ABC):
     @staticmethod
     def switch(wanted: ProcessGlobals | None) -> ProcessGlobals | None:
         """Put these globals in place, or the test's for ``None``. Returns those that were active."""
-        before = ProcessGlobals.active
+        global _active
+        before = _active
         if wanted is not before:
             if before is not None:
                 before._leave()
-            ProcessGlobals.active = wanted
+            _active = wanted
             if wanted is not None:
                 wanted._enter()
         return before
@@ -42,10 +49,10 @@ class ProcessGlobals(ABC):
             self.switch(before)
 
     def __enter__(self) -> None:
-        self._interrupted.append(self.switch(self))
+        self._interrupted.append(ProcessGlobals.switch(self))
 
-    def __exit__(self, *_: object) -> None:
-        self.switch(self._interrupted.pop())
+    def __exit__(self, kind: object, error: object, trace: object) -> None:
+        ProcessGlobals.switch(self._interrupted.pop())
 
     @abstractmethod
     def _enter(self) -> None: ...

@@ -16,6 +16,8 @@ T = TypeVar("T")
 class SimTask(asyncio.Task[T]):
     """A task that hashes by its number in this world, and knows the process that owns it."""
 
+    __slots__ = ("number", "owner")  # so that most tasks need no dict
+
     ended_at: int | None = None  # ns; recorded only in a world that tolerates errors
 
     def __init__(self, coro: Any, *, number: int, owner: Owner | None, **options: Any) -> None:
@@ -30,9 +32,9 @@ class SimTask(asyncio.Task[T]):
 class SimFuture(asyncio.Future[T]):
     """A future that hashes by its number in this world."""
 
-    def __init__(self, *, number: int, loop: asyncio.AbstractEventLoop) -> None:
-        self.number = number
-        super().__init__(loop=loop)
+    __slots__ = ("number",)
+
+    number: int  # its loop sets this, since a constructor in Python would triple the cost of a future
 
     def __hash__(self) -> int:
         return self.number

@@ -21,10 +21,16 @@ class IsolatedLoop(asyncio.BaseEventLoop):
     """An event loop that refuses all real I/O. A subclass supplies the code that runs callbacks."""
 
     def call_soon(self: Any, callback: Callable[[*Ts], object], *args: *Ts, context: Any = None) -> asyncio.Handle:
-        self._check_closed()
+        if self._closed:
+            self._check_closed()
         handle = asyncio.Handle(callback, args, self, context)
         self._enqueue(handle)
         return handle
+
+    def set_debug(self, enabled: bool) -> None:
+        super().set_debug(enabled)
+        # Each handle, future and task asks for this, so a built-in answers instead of asyncio's method.
+        vars(self)["get_debug"] = bool(enabled).__bool__
 
 
 _LEAVES_THE_WORLD = {

@@ -50,7 +50,11 @@ class Readings:
 
     def take(self, clock: str, now: int) -> int:
         """Read ``clock`` at the world's time ``now``. The result is at least a tick after its previous reading."""
-        reading = max(now, self._latest, self._previous.get(clock, -TICK_NS) + TICK_NS)
+        reading = self._previous.get(clock, -TICK_NS) + TICK_NS
+        if reading < now:  # ``max`` would double the time of this call
+            reading = now
+        if reading < self._latest:
+            reading = self._latest
         self._latest = self._previous[clock] = reading
         return reading
 
@@ -60,4 +64,4 @@ class Readings:
         A sleep counts from here and not from the world's time, which may be behind. Otherwise a program could measure a
         shorter sleep than it has asked for.
         """
-        return max(now, self._latest)
+        return now if now > self._latest else self._latest

@@ -223,7 +223,9 @@ class SimLoop(IsolatedLoop):
 
     def create_future(self) -> asyncio.Future[Any]:
         self._numbers += 1
-        return SimFuture(number=self._numbers, loop=self)
+        future: SimFuture[Any] = SimFuture(loop=self)
+        future.number = self._numbers
+        return future
 
     def create_task(  # type: ignore[override]
         self,

@@ -44,16 +44,20 @@ class OwnModules:
         modules = sys.modules
         if len(modules) != len(self._of_test):
             self._review()
-        self._hidden = _popped(modules, self._to_hide) if self._to_hide else {}
-        modules.update(self._own)
+        if self._to_hide:
+            self._hidden = _popped(modules, self._to_hide)
+        if self._own:
+            modules.update(self._own)
         self._size = len(modules)
         self.is_entered = True
 
     def leave(self) -> None:
         modules = sys.modules
         names = self._own if len(modules) == self._size else self._own_names()
-        self._own = _popped(modules, names) if names else {}
-        modules.update(self._hidden)
+        if names or self._own:
+            self._own = _popped(modules, names)
+        if self._hidden:
+            modules.update(self._hidden)
         self.is_entered = False
 
     @contextmanager
@@ -138,13 +142,14 @@ class OwnModules:
         """Between turns: find the modules to hide among those that the test has imported since the last call."""
         new = sys.modules.keys() - self._of_test
         self._of_test = {*sys.modules}
-        for name in new:
-            self._by_package.setdefault(package_of(name), []).append(name)
+        packages = {name: package_of(name) for name in new}
+        for name, package in packages.items():
+            self._by_package.setdefault(package, []).append(name)
         if not self.app.keeps_imported:
             # The project's packages are hidden from the start, since frameworks look them up without an import.
             specs = (spec_of(sys.modules[name]) for name in new - sys.stdlib_module_names if "." not in name)
             self._claimed.update(spec.name for spec in specs if spec is not None and not is_installed(spec))
-        self._sort_out([name for name in new if package_of(name) in self._claimed])
+        self._sort_out([name for name, package in packages.items() if package in self._claimed])
 
     def _sort_out(self, names: list[str]) -> None:
         """Between turns: note which of these modules of the test are hidden, and which stay beside the process's."""
