@@ -1,4 +1,4 @@
-"""The recipes of docs/guides/embedding.md, and examples/guestbook, run as real processes."""
+"""The recipes of docs/guides/embedding.md and the examples with a shared directory run as real processes."""
 
 import contextlib
 import json
@@ -7,7 +7,7 @@ import shlex
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from urllib.error import URLError
+from urllib.error import HTTPError, URLError
 from urllib.request import Request, urlopen
 
 import pytest
@@ -115,3 +115,36 @@ def test_the_guestbook_runs_on_two_machines(tmp_path):
             list(pool.map(lambda port: fetch(port, f"/entries/{id}/likes", b""), [one, other] * 20))
         expected = {id: {"name": "Ann", "text": "Lovely tea", "likes": 40}}
         eventually(lambda: all(json.loads(fetch(port, "/entries")) == expected for port in (one, other)), HANGS_S)
+
+
+def test_the_shop_sells_its_stock_once_and_signs_an_address_up_once(tmp_path):
+    code = (ROOT / "examples/orders/app.py").read_text(encoding="utf-8")
+    port, own = free_ports(2)
+
+    def send(path, body, method="POST"):
+        """Return the answer, or the status of a refusal."""
+        headers = {"Content-Type": "application/json"}
+        request = Request(f"http://127.0.0.1:{port}{path}", json.dumps(body).encode(), headers, method=method)
+        try:
+            with urlopen(request) as response:
+                return json.loads(response.read() or "null")
+        except HTTPError as refusal:
+            with refusal:
+                return refusal.code
+
+    with contextlib.ExitStack() as cleanup:
+        site = Site(tmp_path, cleanup)
+        site.cwd = tmp_path
+        (tmp_path / "mesh.secret").write_text("a secret for the shop")
+        (tmp_path / "app.py").write_text(on_loopback(code, listen=f"127.0.0.1:{own}"))
+        log = cleanup.enter_context((tmp_path / "log.txt").open("w"))
+        site.start(f"uvicorn app:app --workers 3 --port {port} --timeout-worker-healthcheck 300", output=log)
+        once_it_answers(port, "/report")
+        send("/stock/tea", {"units": 20}, "PUT")
+        with ThreadPoolExecutor(10) as pool:
+            answers = [*pool.map(send, ["/customers"] * 10, [{"email": "ann@example.org"}] * 10)]
+            (ann,) = [answer for answer in answers if answer != 409]
+            answers = [*pool.map(send, ["/orders"] * 40, [{"customer": ann, "product": "tea"}] * 40)]
+        assert sorted(answer["number"] for answer in answers if answer != 409) == [*range(1, 21)]
+        report = json.loads(fetch(port, "/report"))
+        assert (report["sales"], report["same address"]) == ([{"site": "main", "product": "tea", "units": 20}], [])
