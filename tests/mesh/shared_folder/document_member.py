@@ -61,7 +61,7 @@ class DocumentMember:
     keeps_receipts = False
     timeout_s = 10.0
     env = SimpleNamespace(entropy=os.urandom, directories=None)
-    watches_begun = flush = session = _indexed = nothing
+    watches_begun = flush = session = _indexed = _indexed_for = nothing
 
     def __init__(self, doc):
         self._doc = doc
