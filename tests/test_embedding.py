@@ -93,6 +93,15 @@ def test_commands_work_beside_the_app_and_without_it(site):
             kill(follower)
 
 
+def test_a_second_offer_of_one_title_is_refused(site):
+    run(site, "offer.py")
+    again = subprocess.run(
+        [sys.executable, "offer.py"], cwd=site.cwd, env=site.variables, capture_output=True, text=True
+    )
+    assert "Duplicate" in again.stderr
+    assert run(site, "note.py") == "1 notes\n"
+
+
 def test_the_guestbook_runs_on_two_machines(tmp_path):
     code = (ROOT / "examples/guestbook/app.py").read_text(encoding="utf-8")
     command = re.search(r"uvicorn app:app [^#]+", code)[0]
