@@ -138,7 +138,9 @@ class Shop:
         probe = self._probe()
         if not self.version.has_code:  # a command has only the model's outline
             outcome = self.workers.call(self._some_worker(), "command", self.data, probe)
-            assert outcome == Oracle(probe, self.stored).expected("command"), (probe, self.stored)
+            # Without --no-strict, it is as strict as the last of the workers' tables that the host has heard of.
+            allowed = [Oracle(it, self.stored).expected("command") for it in (probe, probe._replace(strict=False))]
+            assert outcome in allowed, (probe, self.stored)
 
     def check_direct(self):
         """A read that meets a change is left to the member, so it may take some tries."""
