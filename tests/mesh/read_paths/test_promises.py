@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from gossamer import Client, ControlSocket, Node
+from gossamer import Client, ControlSocket, InvalidValue, Node
 from tests.test_docs import ROOT
 
 LOCAL = {"listen": "127.0.0.1:0", "discovery": False}
@@ -45,6 +45,18 @@ def transfer(data, seed):
                 batch.put(tills, "till", Account(number))
 
 
+def read_whole_batches(rng, place, model, seen):
+    """Return the number of a batch that it has read, which is at least ``seen``."""
+    accounts = place.table("accounts", model)
+    place.table("tills", Account)
+    records = rng.choice([accounts.select(order="note").values(), accounts.values()])
+    (number,) = {int(record.note[1:]) for record in records}
+    assert sum(record.cents for record in records) == -number
+    assert seen <= number <= -accounts.sum("cents")
+    assert place.sql(BOTH_TOTALS) == [{"cents": 0}]
+    return number
+
+
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 20))])
 def test_a_reader_sees_whole_batches_and_its_own_writes(tmp_path, seed):
     rng = Random(seed)
@@ -60,16 +72,12 @@ def test_a_reader_sees_whole_batches_and_its_own_writes(tmp_path, seed):
         while seen < TRANSFERS:
             assert not writer.poll()
             place = rng.choice(places)
-            # A client with `join=` asks for converted records in a further request.
-            model = Account if place is places[2] else rng.choice([Account, CheckedAccount])
-            accounts = place.table("accounts", model)
-            place.table("tills", Account)
-            records = rng.choice([accounts.select(order="note").values(), accounts.values()])
-            (number,) = {int(record.note[1:]) for record in records}
-            assert sum(record.cents for record in records) == -number
-            assert seen <= number <= -accounts.sum("cents")
-            assert place.sql(BOTH_TOTALS) == [{"cents": 0}]
-            seen = number
+            model = rng.choice([Account, CheckedAccount])
+            try:
+                seen = read_whole_batches(rng, place, model, seen)
+            except InvalidValue as refusal:
+                # Through a member, such a query is several requests. It gives up if writes keep coming between them.
+                assert place is not node and model is CheckedAccount and "keep changing" in str(refusal)
             if rng.random() < 0.2:
                 own = place.table("own", Account)
                 own["latest"] = written = Account(rng.getrandbits(60))

@@ -546,9 +546,10 @@ async def test_a_statement_that_meets_damage_is_answered_from_a_new_mirror(tmp_p
     with closing(sqlite3.connect(file)) as database:
         (name,) = mirrored_tables(database)
         (page,) = database.execute("SELECT rootpage FROM sqlite_master WHERE name = ?", [name.strip('"')]).fetchone()
+        (page_bytes,) = database.execute("PRAGMA page_size").fetchone()
     with file.open("r+b") as opened:
-        opened.seek((page - 1) * 4096)
-        opened.write(b"\xff" * 4096)
+        opened.seek((page - 1) * page_bytes)
+        opened.write(b"\xff" * page_bytes)
     async with node_in(tmp_path) as node:
         sales_in(node.space())
         assert await node.sql("SELECT * FROM sales ORDER BY _id", returns=Sale) == [
