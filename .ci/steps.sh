@@ -36,7 +36,7 @@ make_work_folder() {
 # The Makefile prefers uv, which installs in seconds, and can choose the lowest versions.
 use_uv() {
     if ! .venv-uv/bin/uv --version >/dev/null 2>&1; then
-        python3.11 -m venv --clear .venv-uv
+        python3.15 -m venv --clear .venv-uv
         .venv-uv/bin/pip install --quiet --disable-pip-version-check uv
     fi
     PATH="$PATH:$PWD/.venv-uv/bin"
