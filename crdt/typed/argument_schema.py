@@ -58,7 +58,7 @@ def _is_schema_of(part: dict[str, Any], cls: Any, form: Form) -> bool:
 def _with_class(part: dict[str, Any], cls: Any, form: Form) -> dict[str, Any]:
     attributes = _attributes_of(form)
     fields = model_fields(cls)
-    texts = _entries_of(inspect.cleandoc(vars(cls).get("__doc__") or "")) if isinstance(cls, type) else {}
+    texts = _entries_of(inspect.cleandoc(cls.__doc__ or "")) if isinstance(cls, type) else {}
     for field in form.fields:
         metadata = fields[field.key].metadata if fields else ()
         if field.name and (text := _text_in([*metadata, *_metadata_of(field.form.annotation)])):
