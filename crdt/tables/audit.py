@@ -46,6 +46,10 @@ class Audit:
         """Whether it has read all records once. After that, an update is short."""
         return self._state.is_whole
 
+    @property
+    def position(self) -> Position:
+        return self._state.position
+
     def misread(self, model: DescribedModel, fields: Collection[str]) -> Steps[list[str]]:
         """The ids of the records that the class refuses, or in which it converts one of these fields."""
         verdicts = yield from self.update(model)

@@ -26,7 +26,7 @@ class Search(msgspec.Struct, frozen=True):
     ``summed``: the field of a sum. ``checked``: further fields, whose unfit cells make a record doubtful.
     ``is_partial``: the caller has conditions or an order of its own. ``without``: the ids that the caller decides
     itself. ``after``: only greater ids count. ``texts``: the fields without a type that hold only texts and None,
-    except in those ids.
+    except in those ids. ``known_at``: the position at which the caller has chosen those ids.
     """
 
     result: Literal["records", "ids", "count", "sum"]
@@ -37,6 +37,7 @@ class Search(msgspec.Struct, frozen=True):
     without: Collection[str] = ()
     after: str | None = None
     texts: Collection[str] = ()
+    known_at: Position | None = None
 
 
 class Found(msgspec.Struct):
@@ -44,12 +45,16 @@ class Found(msgspec.Struct):
 
     A result of rows ends where the query does. It begins after ``skipped`` rows, which is the query's offset less the
     number of records that the caller may yet put before them.
+
+    A member answers each request from another state. So it also leaves the ids that have ``changed`` since ``known_at``
+    to the caller, with the ``rewritten`` rows of those that exist. ``changed`` is None if its log is too short.
     """
 
     result: Any
     doubtful: Any
     skipped: int = 0
-    is_later: bool = False  # it may show a later state than the answers before it
+    changed: Sequence[str] | None = ()
+    rewritten: Any = ()
 
 
 class Fetch(NamedTuple):

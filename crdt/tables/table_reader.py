@@ -24,12 +24,12 @@ from gossamer.crdt.core.value import Value
 from gossamer.crdt.tables.audit import Audit
 from gossamer.crdt.tables.cells import Cell, cell_or_null
 from gossamer.crdt.tables.described_model import described
-from gossamer.crdt.tables.listing import NO_ROWS, Listing, Page, unpack_record
+from gossamer.crdt.tables.listing import NO_ROWS, Listing, Page, Row, unpack_record
 from gossamer.crdt.tables.model import Model
 from gossamer.crdt.tables.query import ALL, Query, total
 from gossamer.crdt.tables.reading import ABSENT
 from gossamer.crdt.tables.record_views import RecordItems, RecordValues
-from gossamer.crdt.tables.searches import Fetch, Found, Search, Steps
+from gossamer.crdt.tables.searches import Fetch, Found, Position, Search, Steps
 from gossamer.crdt.tables.unfit import query_error
 from gossamer.crdt.typed.fields import TYPES_CACHED
 
@@ -38,7 +38,7 @@ Overlay: TypeAlias = dict[str, Sequence[Cell] | None]  # the cells that replace 
 
 NOTHING_WRITTEN: Written = MappingProxyType({})
 
-REPEATS_MAX = 20  # of a search at a member, while its exceptions change
+TRIES_MAX = 20  # of a search at a member that has forgotten what changed since the request before
 
 _NO_RECORDS = Query({}, limit=0)
 _id_of = itemgetter(0)
@@ -203,55 +203,61 @@ class TableReader:
 
     def _suspects(self, audit: Audit, fields: Collection[str], written: Written) -> Steps[Iterator[tuple[str, Value]]]:
         """The stored records that are written, or whose cells in ``fields`` are unfit or misread."""
-        known = yield from self._known(audit, fields, written)
+        known, _ = yield from self._known(audit, fields, written)
         checked = [name for name in fields if name in self.described.columns]
         found = yield Search("records", _NO_RECORDS, checked=checked)
         return _all_exceptions(known, found.doubtful)
 
     def _known(
         self, audit: Audit, fields: Collection[str], written: Written, checked: Collection[str] = ()
-    ) -> Steps[Written]:
-        """The exceptions that no search can know of. In the ``checked`` fields, only a refusal matters."""
+    ) -> Steps[tuple[Written, Position | None]]:
+        """The exceptions that no search can know of, and the position up to which they are complete.
+
+        In the ``checked`` fields, only a refusal matters.
+        """
         if self.described.audited.isdisjoint((*fields, *checked)):
-            return written
+            return written, None
         ids = yield from audit.misread(self.described, fields)
+        position = audit.position
         rows = (yield Fetch(ids)) if ids else ()
-        return {**{id: unpack_record(packed) for id, packed in rows}, **written}
+        return {**_unpacked(rows), **written}, position
 
     def _search(
         self, audit: Audit, result: Any, query: Query, summed: str | None, checked: Collection[str], written: Written
     ) -> Steps[tuple[Found, Iterable[tuple[str, Any]]]]:
         """Return the answer, and the exceptions that meet the conditions, each a record or an ``_Unfit``."""
         known = written
-        if self.described.audited:
-            known = yield from self._known(audit, _fields_read(query, summed), written, checked)
-        found = yield self._in_columns(result, query, summed, checked, [*known] if known else ())
-        # A member answers each request from another state. If it has changed an exception meanwhile, the answer could
-        # show a part of a transaction.
-        repeats = 0
-        while found.is_later and self.described.audited:
-            earlier = known
-            known = yield from self._known(audit, _fields_read(query, summed), written, checked)
-            if known == earlier:
+        known_at = None
+        for _ in range(TRIES_MAX):
+            if self.described.audited:
+                known, known_at = yield from self._known(audit, _fields_read(query, summed), written, checked)
+            found = yield self._in_columns(result, query, summed, checked, [*known] if known else (), known_at)
+            if found.changed is not None:
                 break
-            repeats += 1
-            if repeats > REPEATS_MAX:
-                raise InvalidValue(
-                    f"other writers keep changing records of {self.key!r} that its model converts or refuses: try "
-                    "again, or run the query in a transaction"
-                )
-            found = yield self._in_columns(result, query, summed, checked, [*known])
+        else:
+            raise InvalidValue(
+                f"other writers change {self.key!r} faster than its model can check the records: try again, or run "
+                "the query in a transaction"
+            )
+        if found.changed:
+            known = {**known, **dict.fromkeys(found.changed, ABSENT), **_unpacked(found.rewritten), **written}
         if not known and found.doubtful is NO_ROWS:
             return found, ()
         return found, self._matching(query, _fields_read(query, summed), _all_exceptions(known, found.doubtful))
 
     def _in_columns(
-        self, result: Any, query: Query, summed: str | None, checked: Collection[str], without: Collection[str]
+        self,
+        result: Any,
+        query: Query,
+        summed: str | None,
+        checked: Collection[str],
+        without: Collection[str],
+        known_at: Position | None,
     ) -> Search:
         """Translate a query for the columns, as far as they can answer it."""
         model = self.described
         if not checked and summed is None and model.needs_no_translation(query):
-            return Search(result, query, None, (), False, without)
+            return Search(result, query, None, (), False, without, None, (), known_at)
         conditions = {}
         withheld = []
         for name, wanted in query.conditions.items():
@@ -268,7 +274,7 @@ class TableReader:
             summed = None
         unfit = [name for name in (*withheld, *checked) if name in model.columns] if withheld or checked else ()
         translated = Query(conditions, order, query.is_descending, query.offset, query.limit)
-        return Search(result, translated, summed, unfit, bool(withheld), without, texts=model.texts.keys())
+        return Search(result, translated, summed, unfit, bool(withheld), without, None, model.texts.keys(), known_at)
 
     def _matching(
         self, query: Query, fields: Collection[str], stored: Iterator[tuple[str, Value]]
@@ -286,6 +292,10 @@ class TableReader:
 
 def _fields_read(query: Query, summed: str | None) -> tuple[str, ...]:
     return query.fields if summed is None else (*query.fields, summed)
+
+
+def _unpacked(rows: Iterable[Row]) -> dict[str, Value]:
+    return {id: unpack_record(packed) for id, packed in rows}
 
 
 def _all_exceptions(known: Written, doubtful: Listing) -> Iterator[tuple[str, Value]]:

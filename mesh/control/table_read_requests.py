@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Iterable, Iterator
+from collections.abc import AsyncGenerator, Iterable, Iterator, Sequence
 from contextlib import aclosing, closing
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -19,7 +20,7 @@ from gossamer.crdt.tables.model import stored_form
 from gossamer.crdt.tables.query import Query, Range
 from gossamer.crdt.tables.reading import ABSENT
 from gossamer.crdt.tables.rows import Rows
-from gossamer.crdt.tables.searches import START, Changes, Found, Search
+from gossamer.crdt.tables.searches import START, Changes, Fetch, Found, Position, Search
 from gossamer.mesh.control.session import PART_BYTES
 from gossamer.mesh.control.state_requests import Key
 from gossamer.mesh.control.table_requests import Count, Target, change_value, has_space, may_replace_models, optional
@@ -118,8 +119,24 @@ class SearchRequest(IndexRead, frozen=True, kw_only=True):
     checked: tuple[str, ...] | None = None  # None from a client of 0.8
     is_partial: bool = False
     without: tuple[str, ...] = ()
+    known_at: Position | None = None
 
-    def search(self) -> Search:
+    def changes(self, rows: Rows, space: Space | None, since: Position) -> tuple[Position, Sequence[str] | None]:
+        """Answer ``Changes``. Other processes know a log by a name that is new in each run of the node."""
+        prefix = b"" if space is None else space._indexes.sharing.log_prefix
+        log, number = since
+        own = (log[len(prefix) :], number) if log.startswith(prefix) else START
+        (log, number), ids = rows.index().answer(rows.doc, self.table.model, Changes(own))
+        return START if space is None else (prefix + log, number), ids
+
+    def changed(self, rows: Rows, space: Space | None) -> tuple[Sequence[str] | None, Iterable[Row]]:
+        """The fields ``changed`` and ``rewritten`` of the answer."""
+        if self.known_at is None or space is None:
+            return (), ()
+        _, ids = self.changes(rows, space, self.known_at)
+        return ids, rows.index().answer(rows.doc, self.table.model, Fetch(ids)) if ids else ()
+
+    def search(self, changed: Sequence[str] | None = ()) -> Search:
         """Raises ``InvalidValue``."""
         model = self.table.model
         conditions = {name: model.column_value(name, plain) for name, plain in self.equal.items()}
@@ -133,7 +150,8 @@ class SearchRequest(IndexRead, frozen=True, kw_only=True):
             if name not in stored_columns(model):
                 raise InvalidValue(f"the model's schema has no column {name!r:.80}")
         result: Any = "ids" if self.only_ids and self.result == "records" else self.result
-        return Search(result, query, summed, [*checked], self.is_partial, self.without, self.after)
+        without = [*dict.fromkeys((*self.without, *changed))] if changed else self.without
+        return Search(result, query, summed, [*checked], self.is_partial, without, self.after)
 
 
 class Select(SearchRequest, frozen=True, tag="table-select"):
@@ -144,20 +162,16 @@ class Select(SearchRequest, frozen=True, tag="table-select"):
     With ``changed_since``, the response has only ``changes``, which answers ``Changes``. A member of 0.8 omits that.
     """
 
-    changed_since: tuple[bytes, int] | None = None
+    changed_since: Position | None = None
 
     def read(self, rows: Rows, space: Space | None) -> Any:
-        index = rows.index()
-        model = self.table.model
         if self.changed_since is not None:
-            prefix = b"" if space is None else space._indexes.sharing.log_prefix
-            log, number = self.changed_since
-            since = (log[len(prefix) :], number) if log.startswith(prefix) else START
-            (log, number), ids = index.answer(rows.doc, model, Changes(since))
-            return {"changes": [START if space is None else (prefix + log, number), ids]}
+            return {"changes": self.changes(rows, space, self.changed_since)}
         if self.checked is None:
             return self._read_for_earlier_client(rows)
-        return index.search(rows.doc, model, self.search(), _small_answer)
+        changed, rewritten = self.changed(rows, space)
+        answer = partial(_small_answer, changed, rewritten)
+        return rows.index().search(rows.doc, self.table.model, self.search(changed), answer)
 
     def _read_for_earlier_client(self, rows: Rows) -> Any:
         model = self.table.model
@@ -180,15 +194,22 @@ class Scan(SearchRequest, ControlStream, frozen=True, tag="table-scan"):
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
         from gossamer.crdt.tables import statement_run
 
-        search = self.search()
         async with self.table.opened(node) as space:
             await self.prepare(node, space)
-            snapshot, lookup = self.table.rows(space._doc).index().snapshot(space._doc, self.table.model)
+            stored = self.table.rows(space._doc)
+            changed, rewritten = self.changed(stored, space)
+            search = self.search(changed)
+            snapshot, lookup = stored.index().snapshot(space._doc, self.table.model)
         with closing(snapshot.connection):
             found = lookup.search(statement_run.opened(snapshot), search)
             has_rows = search.result in ("records", "ids")
-            yield {"result": [] if has_rows else _sent_total(found.result), "skipped": found.skipped}
-            for name, rows in (("doubtful", found.doubtful), ("result", found.result if has_rows else ())):
+            yield {
+                "result": [] if has_rows else _sent_total(found.result),
+                "skipped": found.skipped,
+                "changed": changed,
+            }
+            listings = {"rewritten": rewritten, "doubtful": found.doubtful, "result": found.result if has_rows else ()}
+            for name, rows in listings.items():
                 for part in _parts(rows):
                     yield [name, part]
                     await asyncio.sleep(0)
@@ -282,16 +303,16 @@ def _parts(rows: Iterable[Row]) -> Iterator[Page]:
         yield part
 
 
-def _small_answer(found: Found) -> dict[str, Any]:
-    answer = {"skipped": found.skipped}
-    for name, value in (("doubtful", found.doubtful), ("result", found.result)):
+def _small_answer(changed: Sequence[str] | None, rewritten: Iterable[Row], found: Found) -> dict[str, Any]:
+    answer: dict[str, Any] = {"skipped": found.skipped, "changed": changed}
+    for name, value in (("rewritten", rewritten), ("doubtful", found.doubtful), ("result", found.result)):
         if not isinstance(value, Iterable):
             answer[name] = _sent_total(value)
             continue
         parts = [*islice(_parts(value), SMALL_PARTS_MAX + 1)]
         if len(parts) > SMALL_PARTS_MAX:
             return {"is_large": True}
-        answer[name] = [row for part in parts for row in part]  # type: ignore[assignment]
+        answer[name] = [row for part in parts for row in part]
     return answer
 
 

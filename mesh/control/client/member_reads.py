@@ -61,10 +61,10 @@ class MemberReads:
             found = await self._scan(Scan(table=self._target(), **fields))
         elif "skipped" in answer:
             result = Listing(answer["result"]) if fields["result"] == "records" else answer["result"]
-            found = Found(result, Listing(answer["doubtful"]), answer["skipped"])
+            found = Found(result, Listing(answer["doubtful"]), answer["skipped"], answer["changed"])
+            found.rewritten = answer["rewritten"]
         else:
             found = await self._from_earlier_member(search, fields, answer)
-        found.is_later = "skipped" in answer or "is_large" in answer  # to ask one of 0.8 again would read all records
         if type(found.result) is bytes:  # a sum beyond 64 bits
             found.result = unpack_record(found.result)
         elif search.summed is not None and type(found.result) is str:
@@ -98,6 +98,7 @@ class MemberReads:
             "checked": (*search.checked, *withheld),
             "is_partial": is_partial,
             "without": tuple(search.without),
+            "known_at": search.known_at,
         }
 
     def _can_send(self, name: str, wanted: Any) -> bool:
@@ -118,9 +119,8 @@ class MemberReads:
         async with aclosing(self._connection.stream(request)) as items:
             async for item in items:
                 if type(item) is dict:  # also if it begins again at another member
-                    found = Found(
-                        Listing() if request.result == "records" else item["result"], Listing(), item["skipped"]
-                    )
+                    result = Listing() if request.result == "records" else item["result"]
+                    found = Found(result, Listing(), item["skipped"], item["changed"], Listing())
                 else:
                     name, rows = item
                     getattr(found, name).add(rows)
@@ -128,7 +128,8 @@ class MemberReads:
 
     async def _from_earlier_member(self, search: Search, fields: dict[str, Any], answer: dict[str, Any]) -> Found:
         """A member of 0.8 skips and excludes nothing, and each record with an unfit field is doubtful to it."""
-        is_complete = not (fields["is_partial"] or search.without or search.after is not None)
+        may_count_twice = fields["result"] != "records" and answer["doubtful"]  # those that only lack a field
+        is_complete = not (fields["is_partial"] or search.without or search.after is not None or may_count_twice)
         if not is_complete:
             request = Select(table=self._target(), equal=fields["equal"], ranges=fields["ranges"])
             answer = await self._connection.ask(request)

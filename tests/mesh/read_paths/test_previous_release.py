@@ -4,11 +4,13 @@ import os
 import pickle
 import subprocess
 from contextlib import ExitStack, contextmanager
+from dataclasses import make_dataclass
+from datetime import date
 from random import Random
 
 import pytest
 
-from gossamer import Client, Node
+from gossamer import Client, Node, Range
 from tests.mesh.read_paths.oracle import RAISES, STORED, Oracle
 from tests.mesh.read_paths.other_release import SECRET, keep_to_earlier_values, probe_of
 from tests.mesh.read_paths.places import Place
@@ -75,6 +77,20 @@ def test_a_client_reads_from_an_earlier_member(tmp_path, previous_python, seed):
                     assert outcome == oracle.expected(read), (read, probe, stored)
                 elif probe.strict is not False:  # the member can show neither unfit nor converted records
                     assert outcome in (oracle.expected(read), RAISES), (probe, stored)
+
+
+def test_records_that_lack_a_new_field_count_once_through_an_earlier_member(tmp_path, previous_python):
+    day = date(2027, 1, 1)
+    old = make_dataclass("Sale", [("cents", int)])
+    new = make_dataclass("Sale", [("cents", int), ("day", date, day)], namespace={"__post_init__": lambda _: None})
+    with (
+        earlier(previous_python, tmp_path, "member") as member,
+        Client(pickle.load(member.stdout), secret=SECRET) as client,
+    ):
+        client.table("sales", old).update(dict.fromkeys("abc", old(5)))
+        sales = client.table("sales", new)
+        for where in ({"day": day}, {"day": Range(day, None)}):
+            assert (sales.count(where), sales.sum("cents", where), len(sales.select(where))) == (3, 15, 3)
 
 
 @pytest.mark.parametrize("seed", range(3))

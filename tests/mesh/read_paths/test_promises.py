@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from gossamer import Client, ControlSocket, InvalidValue, Node
+from gossamer import Client, ControlSocket, Node
 from tests.test_docs import ROOT
 
 LOCAL = {"listen": "127.0.0.1:0", "discovery": False}
@@ -73,11 +73,7 @@ def test_a_reader_sees_whole_batches_and_its_own_writes(tmp_path, seed):
             assert not writer.poll()
             place = rng.choice(places)
             model = rng.choice([Account, CheckedAccount])
-            try:
-                seen = read_whole_batches(rng, place, model, seen)
-            except InvalidValue as refusal:
-                # Through a member, such a query is several requests. It gives up if writes keep coming between them.
-                assert place is not node and model is CheckedAccount and "keep changing" in str(refusal)
+            seen = read_whole_batches(rng, place, model, seen)
             if rng.random() < 0.2:
                 own = place.table("own", Account)
                 own["latest"] = written = Account(rng.getrandbits(60))
