@@ -7,13 +7,14 @@ from typing import Any
 
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.tables.audit import Audit
+from gossamer.crdt.tables.cells import Cell
 from gossamer.crdt.tables.described_model import described
 from gossamer.crdt.tables.lookup import Lookup
 from gossamer.crdt.tables.mirror_database import Connection
 from gossamer.crdt.tables.model import Model
 from gossamer.crdt.tables.searches import NotCurrent, Request, run_steps
 from gossamer.crdt.tables.sql_results import shaped_rows
-from gossamer.crdt.tables.sql_tables import TableModel, parameter_cells
+from gossamer.crdt.tables.sql_tables import TableModel
 from gossamer.crdt.tables.statement import Checked
 from gossamer.crdt.tables.statement_run import SqlTable, run_short, sql_table
 from gossamer.crdt.tables.table_reader import NOTHING_WRITTEN, TableReader, Written
@@ -37,9 +38,8 @@ def table_of(
 
 
 def run_on_node(
-    doc: DocumentWriter, checked: Checked, models: Mapping[str, TableModel], parameters: Sequence[Any], returns: Any
+    doc: DocumentWriter, checked: Checked, models: Mapping[str, TableModel], cells: Sequence[Cell], returns: Any
 ) -> list[Any]:
-    cells = parameter_cells(checked.text, parameters, (given.model for given in models.values()))
     tables = {}
     sources = []
     for key, fields in checked.fields_read.items():

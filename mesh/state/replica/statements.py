@@ -167,7 +167,8 @@ class Statements:
         checked = self._checked.get(_identity(text, len(parameters), models)) if type(text) is str else None
         if checked is None or not checked.tables:
             raise NotCurrent
-        rows: list[Any] = _short_statements().run_on_node(self._state.doc, checked, models, parameters, returns)
+        cells = parameter_cells(text, parameters, (given.model for given in models.values()))
+        rows: list[Any] = _short_statements().run_on_node(self._state.doc, checked, models, cells, returns)
         return rows
 
     async def run_live(self, request: Request, on_snapshot: OnSnapshot, *, is_repeat: bool) -> LiveResult:

@@ -73,6 +73,17 @@ async def store(database, records):
         await written
 
 
+@pytest.mark.parametrize("form", FORMS)
+def test_a_blocking_caller_can_repeat_a_statement_with_a_list(tmp_path, form):
+    options = {"listen": "127.0.0.1:0", "discovery": False}
+    for closed in (Node(**options), Client(data=tmp_path, node=options)):
+        with closed as database:
+            database.table("things", Thing).update({str(number): Thing(number=number) for number in range(3)})
+            for wanted in ([0, 1], [2], []):  # a statement that has run before takes a shorter path
+                found = database.sql(f"SELECT number FROM things WHERE number IN {form} ORDER BY 1", wanted)
+                assert [row["number"] for row in found] == wanted
+
+
 @pytest.mark.soak
 @pytest.mark.parametrize("seed", range(2))
 async def test_a_list_matches_what_equality_matches_in_sqlite(database, seed):
