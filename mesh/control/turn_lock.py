@@ -84,5 +84,5 @@ def pinned(directories: Directories, data: Path) -> Callable[[], Path]:
 def busy_error(space: str, timeout_s: float) -> TimeoutError:
     return TimeoutError(
         f"another edit or transaction has kept the space {space!r} for {timeout_s:g} s, so this call did not begin. "
-        "Keep such blocks short, and use save() for a dialog"
+        "Keep such blocks short, use save() for a dialog, and wait for no other thread inside one"
     )

@@ -3,7 +3,7 @@
 import asyncio
 import os
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from copy import deepcopy
 from dataclasses import dataclass, field
 from itertools import count
@@ -282,6 +282,42 @@ def test_tasks_of_one_block_take_turns_and_fail_alone(world):
     found = shop.run(run())
     assert [*found] == ["a", "inner 1", "inner 4", "outer 1", "outer 2", "outer 4"]
     assert found["a"].total == 5
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+@pytest.mark.parametrize("write", ["put", "add", "edit", "delete", "batch"])
+def test_a_task_that_outlasts_a_failed_block_stores_nothing(world, write, is_nested):
+    shop = Shop(world)
+    client = shop.host.node
+    carts = client.table("carts", Cart)
+
+    async def late(has_failed):
+        await has_failed.wait()
+        if write == "edit":
+            async with carts.edit("a") as cart:
+                cart.total = 1
+        elif write == "batch":
+            async with client.batch() as batch:
+                batch.put(carts, "b", Cart())
+        else:
+            arguments = {"put": ("b", Cart()), "add": (Cart(),), "delete": ("a",)}
+            await getattr(carts, write)(*arguments[write])
+
+    async def run():
+        await carts.put("a", Cart())
+        has_failed = asyncio.Event()
+        async with client.transaction() if is_nested else nullcontext():
+            with suppress(Abort):
+                async with client.transaction():
+                    task = asyncio.create_task(late(has_failed))
+                    raise Abort
+            has_failed.set()
+            with pytest.raises(Misuse, match="has failed"):
+                await task
+            await carts.put("own", Cart())
+        return await carts.select()
+
+    assert shop.run(run()) == {"a": Cart(), "own": Cart()}
 
 
 def test_a_member_ends_the_turn_of_a_slow_block(world):

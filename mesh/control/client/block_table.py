@@ -13,7 +13,7 @@ from gossamer.crdt.tables.listing import pack_record, unpack_record
 from gossamer.crdt.tables.reading import ABSENT
 from gossamer.crdt.tables.searches import NotCurrent, Steps
 from gossamer.crdt.tables.table_reader import NOTHING_WRITTEN, Written
-from gossamer.mesh.control.client.blocks import Block, open_block, prepare_read, require_ready
+from gossamer.mesh.control.client.blocks import Block, block_for_write, open_block, prepare_read, require_ready
 from gossamer.mesh.control.client.table_reads import TableReads, may_be_id
 from gossamer.mesh.control.client.transaction import WRITES_MAX, Step, TableWrite
 from gossamer.mesh.control.table_read_requests import GetRecord, GetRecords
@@ -108,7 +108,7 @@ class BlockTable(TableReads[Record]):
     # -- writing -------------------------------------------------------------------------------------------------------
 
     async def _write_in_block(self, writes: Iterable[BlockWrite]) -> list[Step] | None:
-        block = open_block(self._memory)
+        block = block_for_write(self._memory)
         return None if block is None else await self._write_in(block, [*writes])
 
     async def _write_in(self, block: Block, writes: Sequence[BlockWrite]) -> list[Step] | None:
@@ -122,7 +122,7 @@ class BlockTable(TableReads[Record]):
         return None if steps is None else steps[0]
 
     async def _add_in_block(self, plain: Value) -> str | None:
-        block = open_block(self._memory)
+        block = block_for_write(self._memory)
         if block is None:
             return None
         async with block.writing(self._space) as has_turn:
@@ -133,7 +133,7 @@ class BlockTable(TableReads[Record]):
             return id
 
     async def _change_in_block(self, write: BlockWrite) -> RecordChange[Record] | None:
-        block = open_block(self._memory)
+        block = block_for_write(self._memory)
         steps = None if block is None else await self._write_in(block, [write])
         if block is None or steps is None:
             return None
@@ -142,7 +142,7 @@ class BlockTable(TableReads[Record]):
         return record_change(self._model, change)
 
     async def _clear_in_block(self) -> bool:
-        block = open_block(self._memory)
+        block = block_for_write(self._memory)
         if block is None:
             return False
         async with block.writing(self._space) as has_turn:
@@ -157,7 +157,7 @@ class BlockTable(TableReads[Record]):
 
     async def _refuse_in_block(self, method: str) -> None:
         """For a write that cannot be part of a transaction. It would wait for the turn of its own caller."""
-        block = open_block(self._memory)
+        block = block_for_write(self._memory)
         if block is None:
             return
         async with block.writing(self._space) as has_turn:

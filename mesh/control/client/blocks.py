@@ -38,6 +38,22 @@ def open_block(memory: TableMemory) -> Block | None:
     return block
 
 
+def block_for_write(memory: TableMemory) -> Block | None:
+    """Like ``open_block``. Raises ``Misuse`` in a task that has outlasted a failed block.
+
+    ``asyncio.gather`` leaves the other tasks running when one fails. Their writes would be a part of the transaction.
+    """
+    block = _INNERMOST.get()
+    while block is not None and not block.includes(memory):
+        if block.has_failed and block.is_of(memory):
+            raise Misuse(
+                "this task began in a transaction, edit or batch that has failed, so it cannot write: start a task "
+                "that must outlast a block outside of it"
+            )
+        block = block.outer
+    return block
+
+
 def require_ready(memory: TableMemory, space: str) -> None:
     """Raise ``NotCurrent`` if a read of ``space`` has to wait for ``prepare_read``."""
     block = open_block(memory)
@@ -77,6 +93,7 @@ class Block:
         # It ``is_open`` for new calls until its end begins. Those that have begun may finish until it ``_has_ended``.
         self.is_open = True
         self._has_ended = False
+        self.has_failed = False  # only the tasks that it has started can see this
         self.noted: deque[TableWrite] = deque()  # by the methods of a batch, which cannot wait
         self._connection = connection
         self._memory = memory
@@ -91,7 +108,11 @@ class Block:
 
     def includes(self, memory: TableMemory) -> bool:
         """Whether the calls of the client with ``memory`` are part of this block."""
-        if not self.is_open or self.transaction.is_refused or self._process != os.getpid():
+        return self.is_open and self.is_of(memory)
+
+    def is_of(self, memory: TableMemory) -> bool:
+        """Like ``includes``, also after its end."""
+        if self.transaction.is_refused or self._process != os.getpid():
             return False
         if memory is self._memory:
             return True
@@ -109,6 +130,7 @@ class Block:
             yield
             await self._commit()
         except (Exception, asyncio.CancelledError):
+            self._fail()
             await self._end()
             raise
         finally:
@@ -127,7 +149,7 @@ class Block:
             except GeneratorExit:  # the collector has found it, perhaps on the client's own thread
                 raise
             except BaseException:
-                self.is_open = False
+                self._fail()
                 if not self._has_ended and self._process == os.getpid():
                     with suppress(Closed):
                         do(self._end)
@@ -139,10 +161,16 @@ class Block:
 
     def _enter(self) -> None:
         outer = _INNERMOST.get()
-        while outer is not None and not outer.is_open:
+        while outer is not None and not outer.is_open and not outer.has_failed:
             outer = outer.outer
         self.outer = outer
         _INNERMOST.set(self)
+
+    def _fail(self) -> None:
+        self.is_open = False
+        if _INNERMOST.get() is self:  # else the context of its own caller may keep it, and must still be able to write
+            _INNERMOST.set(self.outer)
+            self.has_failed = True
 
     def _leave(self) -> None:
         """End it from any thread, without waiting."""
@@ -164,7 +192,7 @@ class Block:
         try:
             if not self.is_open:
                 return
-            parent = open_block(self._memory)
+            parent = block_for_write(self._memory)
             if parent is not None and await self._begin_inside(parent):
                 return
             self.transaction = self._own = Transaction(self._connection(), self._memory)
