@@ -6,7 +6,7 @@ import asyncio
 import itertools
 import os
 from collections.abc import Callable, Coroutine, Sequence
-from contextlib import nullcontext
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from pathlib import Path
 from typing import Any, Generic, Literal, Protocol
@@ -31,7 +31,7 @@ from gossamer.sim.process.modules import AppGlobals
 from gossamer.sim.process.real_sockets import RealSockets
 from gossamer.sim.process.scheduler import Scheduler
 from gossamer.sim.process.shutdown import run_exit_handlers
-from gossamer.sim.program import Factory, P, detach_agents
+from gossamer.sim.program import Factory, P, detach_agents, mesh_node
 from gossamer.transport.identity import Suite
 
 Disks = Literal["drawn", "kept", "lost", "torn", "wiped", "replaced"]
@@ -106,6 +106,7 @@ class WorldServices(Protocol):
     def lost_disk(self, node: SimNode[Any], fate: DiskFate) -> None: ...
     def launch(self, nodes: Sequence[SimNode[Any]]) -> None: ...
     def _boot(self, node: SimNode[Any]) -> asyncio.Task[None]: ...
+    def guarded(self) -> AbstractContextManager[None]: ...
     def start_hosts(self) -> None: ...
     def run(self, coroutine: Coroutine[Any, Any, None]) -> None: ...
     def run_in(self, node: SimNode[Any], coroutine: Coroutine[Any, Any, None]) -> None: ...
@@ -231,9 +232,11 @@ class SimNode(Generic[P]):
         env = self._env = SimEnv(process, self._world.network, self._world.suite)
         if not self._options.keys() & {"secret", "open", "invite"}:
             env.default_secret = SECRET
-        build = partial(self._program_for(process), self.name, env=env, data=self._data)
-        with nullcontext() if self._world.loop.is_running() else using_files_of(self._world.scheduler, process):
-            self.node = process.context.run(build)
+        is_between_runs = not self._world.loop.is_running()
+        with self._world.guarded() if is_between_runs and self._factory is not mesh_node else nullcontext():
+            build = partial(self._program_for(process), self.name, env=env, data=self._data)
+            with using_files_of(self._world.scheduler, process) if is_between_runs else nullcontext():
+                self.node = process.context.run(build)
         self._world.note(f"start {self.machine.epoch}", self.name)
         for callback in self._world.on_boot:
             callback(self)

@@ -8,7 +8,7 @@ import inspect
 import sys
 import textwrap
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import nullcontext
+from contextlib import contextmanager, nullcontext
 from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, TypeVar
@@ -77,6 +77,12 @@ class TimeControl:
     @cached_property
     def _file_guard(self) -> FileGuard:
         return FileGuard(self._real_sockets.shared_paths)
+
+    @contextmanager
+    def guarded(self) -> Iterator[None]:
+        """Keep compiled code from real servers and files, as while time passes."""
+        with self._real_sockets, self._file_guard:
+            yield
 
     def start_hosts(self) -> None:
         """Let new hosts start, before the test uses one. They start together, so that each finds the others."""

@@ -11,6 +11,7 @@ import signal
 import sys
 import tempfile
 from collections.abc import Iterator
+from unittest import mock
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -99,6 +100,13 @@ def small_collections() -> None:
     """A full collection would walk all tests and libraries, and many tests and worlds cause some."""
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture(autouse=True, scope="session")
+def commands_leave_this_process_as_it_is() -> Iterator[None]:
+    """Tests call `gossamer sim run` in their own process. Without root, that would stay in a private network."""
+    with mock.patch("gossamer.sim.sockets.namespace.gain_privileges_for_good"):
+        yield
 
 
 @pytest.fixture(autouse=True)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+import decimal
 import os
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
@@ -204,6 +205,7 @@ class Process:
         self.ambient = self.stream("ambient")  # the generator behind the module ``random`` in this process
         self.context = contextvars.copy_context()
         self.context.run(OWNER.set, self)
+        self.context.run(decimal.setcontext, decimal.getcontext().copy())  # programs change this object in place
         self.conduits: dict[OpenConnection, None] = {}
         self.offloaded: dict[Occurrence, Callable[[], object]] = {}  # unfinished work, by the timer that finishes it
         self.leader = self

@@ -14,6 +14,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import wraps
+from itertools import islice
 from typing import Any
 
 from gossamer.sim.loop.unhandled import parts_of
@@ -23,6 +24,7 @@ from gossamer.sim.process.file_calls import scheduler_for_files
 from gossamer.sim.process.open_files_of_test import protect_open_files
 from gossamer.sim.process.stand_ins import STAND_INS, Function
 
+COMPARED_MAX = 200  # entries of one subfolder
 NAMED_FILES_MAX = 5  # in one warning
 _REMEDY = (
     "Give it host.path(name), or a path in the machine's tempfile.gettempdir(). To change a real file, name it in "
@@ -113,15 +115,26 @@ def _inode_of_folder(path: str) -> int | None:
     return status.st_ino if status is not None and stat.S_ISDIR(status.st_mode) else None
 
 
-def _versions_in(folder: str) -> dict[str, int]:
-    """Return the modification time of each file, and 0 for each folder. Tools keep their caches in the hidden ones."""
-    versions = {}
-    with suppress(OSError), os.scandir(folder) as entries:
-        for entry in entries:
-            if not entry.name.startswith((".", "__pycache__")):
-                with suppress(OSError):
-                    versions[entry.path] = 0 if entry.is_dir() else entry.stat().st_mtime_ns
-    return versions
+def _versions_in(folder: str, is_subfolder: bool = False) -> dict[str, int]:
+    """Return the modification time of each file in ``folder`` and its direct subfolders, and 0 for each folder.
+
+    Tools keep their caches in the hidden ones. A large subfolder is left out, since each world compares it twice.
+    """
+    with suppress(OSError), os.scandir(folder) as found:
+        entries = [*islice(found, COMPARED_MAX + 1 if is_subfolder else None)]
+        if is_subfolder and len(entries) > COMPARED_MAX:
+            return {}
+        return {path: version for entry in entries for path, version in _versions_of(entry, is_subfolder).items()}
+    return {}
+
+
+def _versions_of(entry: os.DirEntry[str], is_in_subfolder: bool) -> dict[str, int]:
+    if not entry.name.startswith((".", "__pycache__")):
+        with suppress(OSError):
+            if not entry.is_dir():
+                return {entry.path: entry.stat().st_mtime_ns}
+            return {entry.path: 0} | ({} if is_in_subfolder else _versions_in(entry.path, is_subfolder=True))
+    return {}
 
 
 def _real_for_test(original: Function) -> Function:

@@ -6,6 +6,7 @@ the machine's folder; see ``file_guard.py``.
 
 from __future__ import annotations
 
+import glob
 import os
 import sys
 from collections.abc import Callable
@@ -24,7 +25,13 @@ from gossamer.sim.process.stand_ins import Function, change_in_place
 
 def adapt_native_files() -> None:
     """Adapt those that have been imported completely."""
-    adapters = {"duckdb": _adapt_duckdb, "lmdb": _adapt_lmdb, "h5py": _adapt_h5py, "pyarrow": _adapt_pyarrow}
+    adapters = {
+        "duckdb": _adapt_duckdb,
+        "h5py": _adapt_h5py,
+        "lmdb": _adapt_lmdb,
+        "polars": _adapt_polars,
+        "pyarrow": _adapt_pyarrow,
+    }
     for name, adapt in adapters.items():
         module = sys.modules.get(name)
         if module is not None and (spec := spec_of(module)) and not getattr(spec, "_initializing", False):
@@ -141,3 +148,21 @@ def _adapt_pyarrow(pyarrow: Any) -> None:
 
     _replace(pyarrow.lib, translate, "encode_file_path")
     change_in_place(pyarrow.util._stringify_path, partial(dispatching_files, translate, None))
+
+
+# -- Polars ------------------------------------------------------------------------------------------------------------
+
+
+@cache
+def _adapt_polars(polars: Any) -> None:
+    """Every path passes one helper on its way to Rust. A reader expands wildcards there."""
+
+    def translate(scheduler: Scheduler, original: Function, path: Any, **options: Any) -> Any:
+        name = original(path, **options).removeprefix("file://")
+        if "://" in name:
+            return name
+        for match in glob.iglob(name, recursive=True, include_hidden=True):  # noqa: PTH207 - it may be absolute
+            _own_path(scheduler, match)
+        return _own_path(scheduler, name)
+
+    change_in_place(polars._utils.various.normalize_filepath, partial(dispatching_files, translate, None))

@@ -430,6 +430,24 @@ def _change_directory(scheduler: Scheduler, original: Function, path: Any) -> No
     files.directory = os.path.realpath(os.fsdecode(path))
 
 
+_masks_of_test: list[int] = []  # the umask, while a simulated process has changed it
+
+
+@file_stand_in(os, "umask")
+def _set_mask(scheduler: Scheduler, original: Function, mask: int) -> Any:
+    """The real process has only one. It gets that of the test again when the caller ends."""
+    former = original(mask)
+    if (process := scheduler.process) is not None:
+        _masks_of_test[:] = _masks_of_test or [former]
+        process.on_end[_restore_mask] = None
+    return former
+
+
+def _restore_mask(_: object, umask: Function = os.umask) -> None:
+    if _masks_of_test:
+        umask(_masks_of_test.pop())
+
+
 @file_stand_in(tempfile, "_gettempdir")
 def _temporary_folder(scheduler: Scheduler, original: Function) -> Any:
     files = own_files(scheduler)

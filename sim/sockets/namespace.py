@@ -73,7 +73,7 @@ class PrivateNetwork:
             self._home = os.open(_OWN_NAMESPACE, os.O_RDONLY)
             resources.callback(os.close, self._home)
             if _libc().setns(self._home, _CLONE_NEWNET) < 0:  # so the thread could not return
-                _gain_privileges()
+                _gain_privileges(ends_with_run=forks.is_child())
                 self.is_permanent = True
             _checked(_libc().unshare(_CLONE_NEWNET))
             try:
@@ -197,9 +197,18 @@ def _allows_user_namespaces() -> bool:
     return forks.run_forked(attempt, repeats_calls=False)
 
 
-def _gain_privileges() -> None:
+def gain_privileges_for_good() -> None:
+    """Let a process that ends with its run have the guards of a forked child. Call it before any thread starts."""
+    if sys.platform == "linux":
+        with suppress(OSError):
+            _gain_privileges(ends_with_run=True)
+
+
+def _gain_privileges(*, ends_with_run: bool) -> None:
+    if os.getpid() in _errands:
+        return
     # In a user namespace, root could no longer start a server as another user.
-    if not forks.is_child() or os.geteuid() == 0:
+    if not ends_with_run or os.geteuid() == 0:
         raise PermissionError("a network namespace needs CAP_SYS_ADMIN")
     forks.repeat_in_parent(_allows_user_namespaces)
     if not _allows_user_namespaces():

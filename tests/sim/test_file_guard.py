@@ -1,6 +1,7 @@
 """Compiled code changes no real file, and the test keeps its own ways to them."""
 
 import ctypes
+import decimal
 import os
 import shutil
 import sqlite3
@@ -17,6 +18,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from gossamer import Node
 from gossamer.sim import NodeFailed, World
 from gossamer.sim.machine.read_only import ReadOnlyView
 from tests.sim.test_host_disks import on
@@ -206,6 +208,66 @@ def test_a_forked_seed_is_guarded_without_root(tmp_path):
     assert [path.name for path in tmp_path.iterdir()] == ["of the test"]
 
 
+SCENARIO = """
+import ctypes
+from gossamer.sim import scenario
+
+@scenario
+def writes(world):
+    world.host("a", lambda: ctypes.CDLL(None).creat(b"out", 0o644))
+    world.run_for(1)
+"""
+
+
+@pytest.mark.skipif(not succeeds(*AS_USER, "unshare", "-Um", "true"), reason="needs user namespaces")
+def test_one_run_of_the_command_is_guarded_without_root(tmp_path):
+    (tmp_path / "story.py").write_text(SCENARIO)
+    for arguments in ("run story.py --save run.json", "replay run.json"):
+        command = [*AS_USER, sys.executable, "-Bm", "gossamer", "sim", *arguments.split()]
+        subprocess.run(command, cwd=tmp_path, timeout=100, check=True)
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["run.json", "story.py"]
+
+
+@needs_guard
+def test_the_factory_of_a_spawned_node_is_guarded(root):
+    refusals = []
+
+    def program(name, **options):
+        with pytest.raises(OSError, match="Read-only") as refusal:
+            write_in_c("a")
+        refusals.append(refusal)
+        return Node(name, **options)
+
+    before = fingerprint(root)
+    with World(program=program) as world:
+        (node,) = world.spawn(1)
+        node.crash()
+        node.restart()
+    assert (len(refusals), fingerprint(root)) == (2, before)
+
+
+def test_the_umask_and_the_precision_of_decimals_end_with_their_process():
+    def state():
+        mask = os.umask(0o77)
+        os.umask(mask)
+        return mask, decimal.getcontext().prec
+
+    def program():
+        seen.append(state())
+        os.umask(0o77)
+        decimal.getcontext().prec = 4
+        time.sleep(99)
+
+    seen = [state()]
+    with World() as world:
+        host = world.host("a", program)
+        world.run_for(1)
+        host.crash()
+        host.restart()
+        world.run_for(1)
+    assert seen == [state()] * 3
+
+
 @needs_guard
 def test_no_mount_reaches_the_real_machine(tmp_path):
     (tmp_path / "other").touch()
@@ -224,9 +286,10 @@ def test_no_mount_reaches_the_real_machine(tmp_path):
 
 
 def test_without_a_guard_a_changed_file_is_named(root, caplog):
+    Path("data").mkdir()
     no_view = mock.patch.object(ReadOnlyView, "__init__", side_effect=PermissionError)
     with no_view, World(share=[Path("b")]) as world:
-        for name in ("a", "b"):
-            world.host(name, lambda name=name: write_in_c(name))
-    assert f"real files have changed during the run: {root}/project/a. " in caplog.text
+        for number, name in enumerate(("a", "b", "data/c")):
+            world.host(f"host-{number}", lambda name=name: write_in_c(name))
+    assert f"real files have changed during the run: {root}/project/a, {root}/project/data/c. " in caplog.text
     assert "share=" in caplog.text

@@ -62,11 +62,24 @@ def add_with_dataset(dataset, path):
     return dataset.dataset(path).count_rows()
 
 
+def polars_with(write, read):
+    def add(polars, path):
+        count = len(getattr(polars, read)(path)) if Path(path).exists() else 0
+        rows = polars.DataFrame({"v": range(count + 1)})
+        getattr(rows.lazy() if write.startswith("sink") else rows, write)(path)
+        return len(getattr(polars, read)(path))
+
+    return add
+
+
 ADD = {
     "duckdb": add_with_duckdb,
     "lmdb": add_with_lmdb,
     "h5py": add_with_h5py,
     "pandas": add_with_pandas,
+    "polars csv": polars_with("write_csv", "read_csv"),
+    "polars parquet": polars_with("write_parquet", "read_parquet"),
+    "polars sink": polars_with("sink_ipc", "read_ipc"),
     "pyarrow.parquet": arrow_with("write_table", "read_table"),
     "pyarrow.csv": arrow_with("write_csv", "read_csv"),
     "pyarrow.orc": arrow_with("write_table", "read_table"),
@@ -84,7 +97,7 @@ def folder(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("name", ADD)
 def test_each_machine_changes_its_own_copy(tmp_path, name):
-    library = pytest.importorskip(name)
+    library = pytest.importorskip(name.split()[0])
     assert ADD[name](library, "data") == 1
     left_open.clear()
     before = fingerprint(tmp_path)
@@ -126,39 +139,23 @@ def test_duckdb_writes_other_files_only_where_it_needs_no_translation(tmp_path, 
     assert not [*tmp_path.iterdir()]
 
 
-POLARS = {
-    "csv": lambda polars, path: polars.DataFrame({"v": [1]}).write_csv(path),
-    "parquet": lambda polars, path: polars.DataFrame({"v": [1]}).write_parquet(path),
-    "sink": lambda polars, path: polars.LazyFrame({"v": [1]}).sink_ipc(path),
-}
-
-
-@needs_guard
-@pytest.mark.parametrize("name", POLARS)
-def test_polars_writes_only_own_and_shared_files(tmp_path, name):
+def test_polars_reads_the_files_of_its_machine_by_a_wildcard():
     polars = pytest.importorskip("polars")
-    write = POLARS[name]
-    write(polars, "old")  # so its threads are older than the world
-    before = fingerprint(tmp_path)
-    for path in ("old", "new", tmp_path / "new"):
-        with pytest.raises(OSError, match=rf"(?s){Path(path).name}.*share="), World(seed=0) as world:
-            on(world, world.host("a"), write, polars, path)
+    Path("real.csv").write_text("v\n1\n")
+
+    def program():
+        Path("own.csv").write_text("v\n2\n")
+        return sorted(polars.scan_csv("*.csv").collect()["v"])
+
     with World(seed=0) as world:
-        host = world.host("a")
-        on(world, host, write, polars, host.path("own"))
-        assert on(world, host, Path("own").read_bytes) == Path("old").read_bytes()
-    assert fingerprint(tmp_path) == before
-    with World(seed=0, share=[Path("new")]) as world:
-        on(world, world.host("a"), write, polars, "new")
-        write(polars, "of the test")
-    assert Path("new").read_bytes() == Path("of the test").read_bytes() == Path("old").read_bytes()
+        assert on(world, world.host("a"), program) == [1, 2]
 
 
 def test_polars_does_not_write_to_a_file_object_of_the_test():
     polars = pytest.importorskip("polars")
     refusal = pytest.raises((NodeFailed, OSError), match=r"(?s)out.*share=")  # Polars may wrap the error
     with Path("out").open("wb") as file, refusal, World(seed=0) as world:
-        on(world, world.host("a"), POLARS["csv"], polars, file)
+        on(world, world.host("a"), polars.DataFrame({"v": [1]}).write_csv, file)
     assert Path("out").read_bytes() == b""
 
 
