@@ -41,6 +41,15 @@ def authors_of(stored: StoredRecord, fields: Iterable[str]) -> dict[str, FieldAu
     return authors
 
 
+def is_own_write_since(stored: StoredRecord, field: str, seq: int) -> bool:
+    """Whether the latest write of ``field`` is one of this document's actor, with the number ``seq`` or a later one."""
+    written = _latest_write(stored, field)
+    if written is None:
+        return False
+    dot, _, _ = written
+    return dot & INDEX_MASK == stored.doc.index and dot >> INDEX_BITS >= seq
+
+
 def author_of(doc: DocumentWriter, written: Written) -> FieldAuthor:
     dot, stamp, _ = written
     time_ms = stamp >> LOGICAL_BITS

@@ -13,9 +13,9 @@ from typing import Any
 
 from gossamer.crdt import InvalidValue, Table
 from gossamer.crdt.core.value import Value
-from gossamer.crdt.tables.edits import is_equal, is_same
+from gossamer.crdt.tables.edits import is_same
+from gossamer.crdt.tables.lost_updates import overlaps
 from gossamer.crdt.tables.reading import ABSENT
-from gossamer.crdt.tables.shape import Shape
 from gossamer.mesh.core.atomic_blocks import EditIsOpen, reader_of, reads_during_edit, require_no_edit
 
 
@@ -80,24 +80,8 @@ class Assignment:
         model = self._table._model
         now = self._table._rows.get(id)
         assigned = model.checked_as(id, self._records[id], former=lambda: now)
-        if ABSENT in (base, now) or _overlaps(model.shape, model.normalised(base), model.normalised(now), assigned):
+        if ABSENT in (base, now) or overlaps(model.shape, model.normalised(base), model.normalised(now), assigned):
             raise InvalidValue(
                 "an `edit` has changed this record since it was read, and the assignment would undo that: use `edit`, "
                 "or read and assign the record in one `transaction()`"
             ).detached(self._table._key, id)
-
-
-def _overlaps(shape: Shape, base: Value, one: Value, other: Value) -> bool:
-    """Whether both versions differ from ``base`` in a place where a merge may keep only one of them."""
-    if is_equal(shape, base, one) or is_equal(shape, base, other):
-        return False
-    kinds = {shape.kind_for(version) for version in (base, one, other)}
-    if kinds == {"map"}:
-        return any(
-            _overlaps(shape.at(key), base.get(key, ABSENT), one.get(key, ABSENT), other.get(key, ABSENT))
-            for key in base | one | other
-        )
-    if kinds == {"list"} and shape.entries is not None:
-        # Appended items are independent. Any other pair of edits may meet in one item.
-        return not any(is_equal(shape, base, version[: len(base)]) for version in (one, other))
-    return "register" in kinds

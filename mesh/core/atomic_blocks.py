@@ -172,19 +172,9 @@ class EditBlock:
     def _finish(self, kind: type[BaseException] | None, *error: Any) -> None:
         try:
             if kind is None:
-                self._warn_of_overwrites()
                 self._live.__exit__(kind, *error)
         finally:
             self._remove()
-
-    def _warn_of_overwrites(self) -> None:
-        if fields := self._live.own_writes_at_stake():
-            log.warning(
-                "%r was open for a long time, and overwrites what other code has meanwhile written to %s: use a "
-                "Counter, keep the block short, or put it into a `transaction()`",
-                self._live,
-                ", ".join(fields),
-            )
 
     def _remove(self) -> None:
         self._edit.remove(self)

@@ -1,9 +1,10 @@
 """One table at a time: what it refuses, what it writes, and what it makes of data that others wrote."""
 
 from collections import Counter as Tally
+from contextlib import nullcontext
 from dataclasses import asdict, dataclass, field, make_dataclass
 from decimal import Decimal
-from itertools import permutations
+from itertools import count, permutations
 from random import Random
 from typing import Annotated, Any
 
@@ -139,9 +140,52 @@ def test_an_edit_keeps_what_arrives_during_its_block():
         card.stock["k"].count = 9
     assert ours["c"] == Card("milk", votes=6, note="zero one two three", items=[Item("b", 2, "b"), Item("a", 9, "a")])
     with pytest.raises(KeyError), ours.edit("c") as card:
-        del ours["c"]
+        del theirs["c"]
+        sync(ann, bob)
         card.title = "gone"
     assert not ours
+
+
+def test_a_delete_inside_an_edit_stays():
+    _, cards = table_of("a")
+    cards["c"] = Card("tea")
+    with pytest.raises(KeyError), cards.edit("c") as card:
+        del cards["c"]
+        card.title = "gone"
+    assert not cards
+
+
+def add_one(record, name):
+    setattr(record, name, getattr(record, name) + 1)
+
+
+CHANGES = {  # each adds 1 to the ``tally``
+    "weight": lambda card: add_one(card, "weight"),
+    "votes": lambda card: add_one(card, "votes"),
+    "first item": lambda card: add_one(card.items[0], "count"),
+    "second item": lambda card: add_one(card.items[1], "count"),
+    "new item": lambda card: card.items.append(Item(f"new {next(NUMBERS)}", 1, "cup")),
+    "stock": lambda card: add_one(card.stock["k"], "count"),
+}
+NUMBERS = count()
+
+
+def tally(card):
+    return card.weight + card.votes + sum(item.count for item in (*card.items, *card.stock.values()))
+
+
+@pytest.mark.parametrize("inner", CHANGES)
+def test_nested_edits_of_one_record_both_count_or_the_outer_one_is_refused(inner):
+    for outer, change in CHANGES.items():
+        _, cards = table_of("a")
+        cards["c"] = Card("", items=[Item("a", 0, "a"), Item("b", 0, "b")], stock={"k": Item("k", 0, "k")})
+        is_refused = inner == outer and inner not in ("votes", "new item")
+        with pytest.raises(InvalidValue, match="would undo") if is_refused else nullcontext(), cards.edit("c") as card:
+            change(card)
+            with cards.edit("c") as other:
+                CHANGES[inner](other)
+        # A client's refused edit also undoes the block inside it.
+        assert tally(cards["c"]) in ((0, 1) if is_refused else (2,))
 
 
 @pytest.mark.parametrize("is_default", [False, True])

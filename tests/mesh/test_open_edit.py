@@ -203,17 +203,16 @@ def test_short_edits_are_atomic_beside_threads_and_handlers(node, cards, pool, m
     assert (cards["a"].votes, cards["b"].votes) == (250, 100)
 
 
-def test_a_long_edit_that_overwrites_a_handler_warns(node, cards, caplog):
+def test_a_long_edit_that_would_overwrite_a_handler_is_refused(node, cards, caplog):
     node.on("vote")(voting(node))
     with cards.edit("a") as card:
         card.title = "milk"
         node.request("desk", "vote")
     assert (cards["a"], caplog.messages) == (Card(1, "milk"), [])
-    with cards.edit("a") as card:
+    with pytest.raises(InvalidValue, match="would undo"), cards.edit("a") as card:
         card.votes = 5
         node.request("desk", "vote")
-    assert "cards.edit('a')" in caplog.text and "overwrites" in caplog.text and "to votes" in caplog.text
-    assert "transaction()" in caplog.text
+    assert cards["a"] == Card(2, "milk")
 
 
 def test_an_edit_that_waits_for_a_writer_does_not_deadlock(node, cards, pool, waiting):

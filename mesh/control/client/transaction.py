@@ -11,7 +11,9 @@ from msgspec.structs import replace
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.root_errors import TryAgain
 from gossamer.crdt.core.value import Value
+from gossamer.crdt.tables.edits import is_same
 from gossamer.crdt.tables.expiry import timed_id
+from gossamer.crdt.tables.lost_updates import edit_refusal, overlaps
 from gossamer.crdt.tables.reading import ABSENT
 from gossamer.crdt.tables.rows import View
 from gossamer.crdt.tables.table_reader import NOTHING_WRITTEN, Written
@@ -164,6 +166,8 @@ class Transaction:
             written = self.written(table._key)
             is_first = write.id not in written and (table._key, write.id) not in outcome
             before = outcome.get((table._key, write.id), written.get(write.id, records.get(write.id, ABSENT)))
+            if not is_first and isinstance(write, BatchEdit) and _undoes(table, write, before):
+                raise edit_refusal(table._key, write.id)
             after = outcome[table._key, write.id] = _result_of(table, write, before)
             steps.append(Step(table, write, before, after, is_first))
         # Before they are laid over the reads, since other tasks of the block run while this waits.
@@ -236,6 +240,13 @@ def _ids_by_table(writes: Iterable[TableWrite]) -> dict[ClientTable[Any], dict[s
     for table, write in writes:
         ids.setdefault(table, {})[write.id] = None
     return ids
+
+
+def _undoes(table: ClientTable[Any], write: BatchEdit, written: Value) -> bool:
+    """Whether an edit changes a value that its transaction has ``written`` since the edit read the record."""
+    if type(written) is not dict or is_same(written, write.edit.read):
+        return False
+    return overlaps(table._model.shape, write.base, table._model.normalised(written), write.record)
 
 
 def _result_of(table: ClientTable[Any], write: BlockWrite, before: Value) -> Value:

@@ -20,7 +20,7 @@ from gossamer.mesh.control.client.table import ClientTable, TableMemory
 from gossamer.mesh.control.session import pack, unpack
 from gossamer.mesh.control.turn_lock import TurnLock
 from gossamer.mesh.control.turns import Turns
-from gossamer.mesh.core.blocking import Blocking, blocking_class
+from gossamer.mesh.core.blocking import Blocking
 
 MEMBERS = WeakValueDictionary()  # by the id of their document
 
@@ -30,23 +30,7 @@ def client_table(doc, key, model, *, index=(), strict=None, trash=None):
     member = MEMBERS.setdefault(id(doc), DocumentMember(doc))
     memory = TableMemory(directory=lambda: id(doc))
     table = ClientTable(lambda: member, memory, "main", key, model, index, strict, trash)
-    proxy = Blocking(table, Background(nothing))
-    proxy.__class__ = ComparedByContent
-    return proxy
-
-
-class ComparedByContent(blocking_class(ClientTable)):
-    """Removes the two differences at which most tests would stop, so that they reach their other assertions."""
-
-    __slots__ = ()
-
-    def __bool__(self):
-        return len(self) > 0
-
-    def __eq__(self, other):
-        return dict(self.items()) == dict(other.items())
-
-    __hash__ = None
+    return Blocking(table, Background(nothing))
 
 
 async def nothing(*_):
@@ -67,7 +51,9 @@ class DocumentMember:
         self._doc = doc
         self.transaction = doc.transaction
         # A real member has a new prefix for each run. Here, a client's table never outlasts its document.
-        self._indexes = SimpleNamespace(publish=lambda: None, sharing=SimpleNamespace(log_prefix=b"log"))
+        sharing = SimpleNamespace(log_prefix=b"log")
+        statements = SimpleNamespace(models=SimpleNamespace(note_constraints=lambda constraints, is_own: None))
+        self._indexes = SimpleNamespace(publish=lambda: None, sharing=sharing, statements=statements)
         self._replica = SimpleNamespace(writer=SimpleNamespace(gate=SimpleNamespace(wait=nothing)))
         spaces = SimpleNamespace(receipts=None)
         clients = SimpleNamespace(turns=Turns(self.env, None), has_taken_over=False)

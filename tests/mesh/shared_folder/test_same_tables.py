@@ -9,6 +9,7 @@ import pytest
 
 from gossamer import Client, InvalidValue
 from gossamer.crdt import Document
+from tests.crdt.models import sync
 from tests.crdt.test_table_trash import replicas  # noqa: F401 - a fixture of those tests
 from tests.mesh.shared_folder.document_member import client_table
 from tests.test_docs import ROOT
@@ -20,8 +21,7 @@ MODULES = (
 
 # The rows of the manual, each with a pattern for the cases that fail because of it.
 DIFFERENCES = {
-    "`==`": None,
-    "transactions": None,
+    "transactions": "a_delete_inside_an_edit_stays",
     "what an `edit` excludes": None,
     "a key that holds another type": "wrong_uses_are_refused",
     "an integer beyond 64 bits, a lone surrogate": r"names_its_field.*(1180591|ud800)",
@@ -68,13 +68,12 @@ def client(tmp_path):
         yield client
 
 
-def test_an_empty_table_is_false_hashable_and_equal_only_to_itself_and_to_a_dict(client):
+def test_an_empty_table_is_false_and_tables_compare_by_their_records(client):
     notes = client.table("notes", Note)
     assert not notes and len(notes) == 0
-    assert {notes: 1}[notes] == 1
-    assert notes == {} and notes == notes and notes != client.table("notes", Note)
-    notes.add(Note("tea"))
-    assert notes
+    assert notes == {} and notes == client.table("others", Note)
+    notes["a"] = Note("tea")
+    assert notes and notes == {"a": Note("tea")} and notes != client.table("others", Note)
 
 
 def test_iterators_and_functions_of_the_program_may_use_the_client(client):
@@ -117,11 +116,13 @@ def test_the_last_assignment_of_a_batch_holds_in_a_record_of_an_earlier_model(cl
 @pytest.mark.parametrize(("day", "expected"), [(2, [8, 6, 4, 8]), (1, [8, 4, 8, 8])])
 def test_an_edit_of_plain_values_merges_with_a_write_to_another_position_and_is_otherwise_refused(day, expected):
     model = make_dataclass("Week", [("hours", list[int])])
-    doc = Document("desk")
-    ours, theirs = doc.table("t", model), doc.table("t", model)
+    ann, bob = Document("ann"), Document("bob")
+    ours, theirs = ann.table("t", model), bob.table("t", model)
     ours["x"] = model([8, 8, 8, 8])
+    sync(ann, bob)
     with pytest.raises(InvalidValue, match="`id`") if day == 1 else nullcontext(), ours.edit("x") as week:
         week.hours[1] = 6
         with theirs.edit("x") as other:
             other.hours[day] = 4
+        sync(ann, bob)
     assert ours["x"].hours == expected
