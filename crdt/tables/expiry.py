@@ -21,8 +21,9 @@ from gossamer.crdt.core.paged import Paged
 from gossamer.crdt.core.value import KEY_BYTES_MAX, check_key
 from gossamer.crdt.defaults.marks import group_of, shown_at
 from gossamer.crdt.engine.writer import DocumentWriter
-from gossamer.crdt.tables.flat import delete_rows, plain_record
+from gossamer.crdt.tables.flat import plain_record
 from gossamer.crdt.tables.reading import ABSENT, CHANGED, maps_of
+from gossamer.crdt.tables.row_deletes import delete_rows
 from gossamer.crdt.tables.writing import delete_record, remove_remnants, write_together
 from gossamer.crdt.types.map import MapStore, delete
 

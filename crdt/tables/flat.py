@@ -1,4 +1,4 @@
-"""The fast path for bulk reads, inserts and deletes of flat records, whose fields are registers or lists of values.
+"""The fast path for bulk reads and inserts of flat records, whose fields are registers or lists of values.
 
 In a paged table such a record is a row (``core.rows``), for which no object is made. The results and the operations are
 those of ``reading`` and ``writing``, which handle all other records.
@@ -16,7 +16,6 @@ from typing import Any
 import msgspec
 
 from gossamer.crdt.core.blocks import EMPTY, NULL, position_of
-from gossamer.crdt.core.causal import Op
 from gossamer.crdt.core.clock import INDEX_BITS
 from gossamer.crdt.core.hlc import WEAK_STAMPS
 from gossamer.crdt.core.marks import DEFAULT_MARKS, PARTS, RECORDS, TABLE_MARKS, is_reserved
@@ -25,9 +24,6 @@ from gossamer.crdt.core.path import SHORT_KEY
 from gossamer.crdt.core.rows import (
     FIELDS_MAX,
     PACKED_NONE,
-    is_row,
-    latest_writes,
-    register_body,
     row_values,
     single_values,
     single_write,
@@ -38,12 +34,11 @@ from gossamer.crdt.engine.paging import page_if_large
 from gossamer.crdt.engine.writer import NAMES_UNCHECKED, DocumentWriter
 from gossamer.crdt.tables.reading import ABSENT, SHAPES_CACHED, StoredRecord, created_parts, maps_of
 from gossamer.crdt.tables.shape import REGISTER, Shape
-from gossamer.crdt.types.map import Delete, MapStore
-from gossamer.crdt.types.register import RegisterStore, Write
+from gossamer.crdt.types.map import MapStore
+from gossamer.crdt.types.register import RegisterStore
 
 READ_TOGETHER = 512
 CREATED_BYTES_MAX = 64 << 10  # size of the values in one change, so that it fits a frame with its ids and names
-DELETED_MAX = 128  # records in one change, which then fits a frame whatever their ids and authors
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -67,7 +62,7 @@ def plain_record(doc: DocumentWriter, key: str, id: str) -> Value:
 
 def plain_records(doc: DocumentWriter, key: str, ids: Sequence[str]) -> list[Value]:
     """Like ``plain_record`` for each of these valid ids. It is quickest for ``READ_TOGETHER`` neighbours."""
-    paged = _paged_table(doc, key) if len(ids) > FEW_KEYS else None
+    paged = paged_table(doc, key) if len(ids) > FEW_KEYS else None
     if paged is None:
         return [plain_record(doc, key, id) for id in ids]
     table, marks = paged
@@ -78,10 +73,10 @@ def plain_records(doc: DocumentWriter, key: str, ids: Sequence[str]) -> list[Val
     values = row_values(table.all_encoded(ids))
     if not others and not edited and all(values):
         return values
-    other_marks = dict(zip(others, single_values(marks.all_encoded(others)), strict=True))
-    deleted = [id for id, mark in other_marks.items() if mark == PACKED_NONE]
+    unusual = dict(zip(others, single_values(marks.all_encoded(others)), strict=True))
+    deleted = [id for id, mark in unusual.items() if mark == PACKED_NONE]
     gone = {*deleted} - table.present(deleted)  # the others have remnants, or a value that a plain map has written
-    rows = zip(ids, values, map(other_marks.get, ids, repeat(NO_PARTS)), strict=False)
+    rows = zip(ids, values, map(unusual.get, ids, repeat(NO_PARTS)), strict=False)
     return [
         fields
         if fields and id not in edited and (mark == NO_PARTS or _add_empty_lists(fields, mark))
@@ -101,7 +96,7 @@ def stored_ids(doc: DocumentWriter, key: str, start: bytes, end: bytes) -> Itera
     return (id for id, _ in groupby(merge(*runs, key=position_of)))
 
 
-def _paged_table(doc: DocumentWriter, key: str) -> tuple[Paged, Paged] | None:
+def paged_table(doc: DocumentWriter, key: str) -> tuple[Paged, Paged] | None:
     """Return the records of a table and their marks, if both are paged and share their keys with no other object."""
     if doc.on_access is not None:
         doc.on_access()
@@ -192,7 +187,7 @@ def create_rows(
     They are one packed change. A document that may not pack writes one for each, with its operations spelled out.
     ``on_loaded`` gets the ids and records of a large change, if they are still what reading them would return.
     """
-    if not shape.is_flat or not _may_bypass(doc) or is_reserved(key):
+    if not shape.is_flat or not may_bypass(doc) or is_reserved(key):
         return 0
     ids = _unused(doc, key, ids[:RECORDS_MAX])
     lists = _list_indices(shape, plains[0]) if ids else None
@@ -272,10 +267,10 @@ def _unused(doc: DocumentWriter, key: str, ids: list[str]) -> list[str]:
         ids = [*takewhile(lambda id: len(id) <= SHORT_KEY, ids)]
     marks = doc._root.children.get(TABLE_MARKS + key)
     records = marks.children.get(RECORDS) if type(marks) is MapStore else marks
-    return _first_absent(ids, [doc._root.children.get(key), records, *_other_marks(doc, key)])
+    return first_absent(ids, [doc._root.children.get(key), records, *other_marks(doc, key)])
 
 
-def _other_marks(doc: DocumentWriter, key: str) -> list[Any]:
+def other_marks(doc: DocumentWriter, key: str) -> list[Any]:
     """The maps by id in which edits and defaults have their marks."""
     marks = doc._root.children.get(TABLE_MARKS + key)
     others = []
@@ -287,7 +282,7 @@ def _other_marks(doc: DocumentWriter, key: str) -> list[Any]:
     return others
 
 
-def _first_absent(ids: list[str], slots: list[Any]) -> list[str]:
+def first_absent(ids: list[str], slots: list[Any]) -> list[str]:
     """Return the first ids, as long as none of these maps has them. A slot may be None."""
     for slot in slots:
         if slot is not None and type(slot) is not MapStore:
@@ -297,62 +292,8 @@ def _first_absent(ids: list[str], slots: list[Any]) -> list[str]:
     return ids
 
 
-def _may_bypass(doc: DocumentWriter) -> bool:
+def may_bypass(doc: DocumentWriter) -> bool:
     """Whether a change needs neither an undo log, nor a check of each operation or of its size."""
     if doc.on_access is not None:
         doc.on_access()
     return doc._transaction is None and doc.check_op is None and len(doc._news) <= NAMES_UNCHECKED
-
-
-# -- deleting ----------------------------------------------------------------------------------------------------------
-
-
-def delete_rows(doc: DocumentWriter, key: str, ids: list[str], leaves_marks: bool = True) -> int:
-    """Delete the first records as one change, and return how many. That is 0 if the first one needs ``writing``.
-
-    Without ``leaves_marks``, their marks are deleted instead of becoming tombstones.
-    """
-    paged = _paged_table(doc, key) if _may_bypass(doc) else None
-    if paged is None:
-        return 0
-    table, marks = paged
-    ids = _first_absent(ids[:DELETED_MAX], _other_marks(doc, key))
-    authors = [*takewhile(bool, (_authors(table.encoded(id), marks.encoded(id)) for id in ids))]
-    if not authors:
-        return 0
-    ids = ids[: len(authors)]
-    with doc.deleting():
-        seq, stamp = doc.begin_change(key, ids)
-    ops: list[Op] = []
-    for id, (of_fields, of_mark) in zip(ids, authors, strict=True):
-        ops.append(Delete((key, id), _seen(doc, of_fields), []))
-        table.replace_encoded(id, None)
-        path = (TABLE_MARKS + key, RECORDS, id)
-        if leaves_marks:
-            marks.replace_encoded(id, register_body(doc.actor, seq + len(ops), stamp, PACKED_NONE))
-            ops.append(Write(path, PACKED_NONE, _seen(doc, of_mark)))
-        else:
-            marks.replace_encoded(id, None)
-            ops.append(Delete(path, _seen(doc, of_mark), []))
-    if not table or not marks:
-        doc.settle((key,), True)
-        doc.settle((TABLE_MARKS + key, RECORDS), True)
-    doc.commit_change(ops, seq, stamp)
-    return len(ids)
-
-
-def _authors(body: bytes | None, mark: bytes | None) -> Any:
-    """Return the latest sequence number of each actor in a record, and in its mark.
-
-    The result is None unless it is a row of a few authors without lists, whose elements would leave tombstones.
-    """
-    write = single_write(mark)
-    if body is None or not is_row(body) or write is None or write.value != NO_PARTS:
-        return None
-    of_fields = latest_writes(body)
-    return (of_fields, latest_writes(mark)) if 0 < len(of_fields) <= FEW_KEYS else None
-
-
-def _seen(doc: DocumentWriter, seqs: dict[str, int]) -> tuple[int, ...]:
-    """Like ``doc.seen``, which would forget the references of the change's earlier operations."""
-    return (*[part for actor, seq in seqs.items() if actor != doc.actor for part in (doc.refer(actor), seq)],)

@@ -16,8 +16,8 @@ from gossamer.crdt.core.blocks import BlockEntry, converted, entries_in, rewrite
 from gossamer.crdt.core.errors import CrdtError
 from gossamer.crdt.engine import paging
 from gossamer.crdt.engine.paging import Checkpoint
-from gossamer.crdt.tables.flat import delete_rows
 from gossamer.crdt.tables.reading import ids_in
+from gossamer.crdt.tables.row_deletes import delete_rows
 from gossamer.mesh.state.replica.model.snapshot import Snapshot
 from gossamer.transport.spool import Spool
 
