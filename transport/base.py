@@ -24,6 +24,7 @@ SECOND = 1_000_000_000
 MILLISECOND = 1_000_000
 
 FRAME_BYTES_MAX = 1 << 20  # a protocol constant: nodes must agree on what is valid
+LARGE_FRAME_BYTES_MAX = (64 << 20) + 4096  # a signed frame with one large change, which links carry in parts
 MESSAGE_BYTES_MAX = FRAME_BYTES_MAX + (64 << 10)  # size of a conduit message: the largest frame, and small ones with it
 CLOSED_BY_PEER = "closed by the other end: "  # begins the reason of a conduit's end; the peer's own reason follows
 PAIRING_TAG = b"pairing1"  # announced in place of a mesh's tag while two nodes search for each other to pair

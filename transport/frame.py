@@ -12,6 +12,8 @@ sequence number prove that their node has equivocated.
 The signature covers the hash of the body, and not the body itself. So a stub, which has that hash in place of the
 body, can still be verified.
 
+A frame with a single change of a space may be *large*: larger than what a link carries in one message.
+
 The id of a mesh changes with its secret. Frames and stubs from before such a change are prefixed with a zero byte and
 the 16-byte id under which they were signed. Prefixed frames stay on disk, and are never accepted
 from a link.
@@ -25,7 +27,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from gossamer.crdt.core.array_parts import array_header
-from gossamer.transport.base import FRAME_BYTES_MAX
+from gossamer.transport.base import FRAME_BYTES_MAX, LARGE_FRAME_BYTES_MAX
 from gossamer.transport.errors import FrameInvalid
 from gossamer.transport.identity import (
     LOG_BEGINS,
@@ -69,6 +71,15 @@ def is_signed_frame(raw: bytes) -> bool:
 def kind_of(raw: bytes) -> int:
     """Return the kind in the header of an unchecked frame, or 0 if it is too short to have one."""
     return raw[1] if len(raw) > 1 else 0
+
+
+def is_large(raw: bytes) -> bool:
+    """Whether a frame has to be sent in parts."""
+    return len(raw) > FRAME_BYTES_MAX
+
+
+def _bytes_max(kind: int, items: int) -> int:
+    return LARGE_FRAME_BYTES_MAX if kind == KIND_CHANGES and items == 1 else FRAME_BYTES_MAX
 
 
 class SignedFrame:
@@ -153,7 +164,7 @@ def seal(
 ) -> SignedFrame:  # fmt: skip
     """Sign ``items`` (each encoded already) as the frame that follows ``previous`` in this node's log ``log``.
 
-    Raises ``ValueError`` beyond ``FRAME_BYTES_MAX``, ``ITEMS_MAX`` or ``STREAM_BYTES_MAX``, and ``FrameInvalid`` for
+    Raises ``ValueError`` beyond the size of a frame, ``ITEMS_MAX`` or ``STREAM_BYTES_MAX``, and ``FrameInvalid`` for
     counts that are out of bounds.
     """
     name = stream.encode()
@@ -166,8 +177,9 @@ def seal(
     )  # fmt: skip
     body = array_header(len(items)) + b"".join(items)
     head = header + name
-    if len(head) + len(body) + SIGNATURE_BYTES > FRAME_BYTES_MAX:
-        raise ValueError(f"a frame must be at most {FRAME_BYTES_MAX} bytes")
+    bytes_max = _bytes_max(kind, len(items))
+    if len(head) + len(body) + SIGNATURE_BYTES > bytes_max:
+        raise ValueError(f"a frame must be at most {bytes_max} bytes")
     signed = head + hashlib.sha256(body).digest()
     signature = identity.sign(PURPOSE, mesh.id, signed)
     frame = SignedFrame()
@@ -225,9 +237,11 @@ def _read(raw: bytes) -> SignedFrame:
 def _read_header(raw: bytes) -> SignedFrame:
     """Check and read all but what depends on the hash of the body. The caller sets ``_signed`` and the stub."""
     at = PREFIX_BYTES if raw.startswith(PREFIX_START) else 0
-    if not _HEADER.size + 1 + SIGNATURE_BYTES < len(raw) - at <= FRAME_BYTES_MAX:
+    if len(raw) - at <= _HEADER.size + 1 + SIGNATURE_BYTES:
         raise FrameInvalid(None, f"invalid frame size: {len(raw)} bytes")
     version, kind, tag, origin, first, items, count, hlc, previous, name_len = _HEADER.unpack_from(raw, at)
+    if len(raw) - at > FRAME_BYTES_MAX and len(raw) - at > _bytes_max(kind, items):
+        raise FrameInvalid(None, f"invalid frame size: {len(raw)} bytes")
     name_at = at + _HEADER.size
     body_at = name_at + name_len
     if version != VERSION or not 0 < name_len <= STREAM_BYTES_MAX or len(raw) <= body_at + SIGNATURE_BYTES:

@@ -33,6 +33,8 @@ from gossamer.crdt.engine.packing import Additions, packed, unpacked
 
 FRAME_BYTES_MAX = 1 << 20  # must equal the limit of the transport
 CHANGE_BYTES_MAX = FRAME_BYTES_MAX - 4096  # an item must fit one frame, with its header and signature
+LARGE_CHANGE_BYTES_MAX = 64 << 20  # a transaction in a mesh. It gets a frame of its own, which travels in parts
+LARGE_BODY_BYTES_MAX = LARGE_CHANGE_BYTES_MAX + 1024  # with the header of its array, or of the standalone form
 ITEMS_MAX = 4096
 VERSION = 1
 
@@ -153,7 +155,7 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
         """
         if type(raw) is not bytes:
             raw = bytes(memoryview(raw))  # it is kept, and a buffer may be used again
-        if len(raw) > FRAME_BYTES_MAX:
+        if len(raw) > LARGE_BODY_BYTES_MAX:
             raise InvalidBytes(f"malformed change: invalid change size: {len(raw)} bytes")
         try:
             read = _decoders.change  # called as an attribute, Python 3.11 would look for a method each time
@@ -182,7 +184,8 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
 
         Raises ``InvalidBytes`` or ``UnknownOperation`` if any of them cannot be decoded.
         """
-        if len(body) > FRAME_BYTES_MAX or not 0 < items <= ITEMS_MAX:
+        bytes_max = LARGE_BODY_BYTES_MAX if items == 1 else FRAME_BYTES_MAX
+        if len(body) > bytes_max or not 0 < items <= ITEMS_MAX:
             raise InvalidBytes(f"malformed change: invalid frame body size: {len(body)} bytes, {items} items")
         opening = bytes((0x90 | items,)) if items < 16 else b"\xdc" + items.to_bytes(2, "big")
         if not body.startswith(opening):
@@ -335,7 +338,7 @@ class _Shape(msgspec.Struct, array_like=True):
 
     deps: msgspec.Raw
     step: int
-    ops: Annotated[list[Annotated[list[msgspec.Raw], Meta(max_length=64)]], Meta(max_length=1 << 16)]
+    ops: Annotated[list[Annotated[list[msgspec.Raw], Meta(max_length=64)]], Meta(max_length=1 << 22)]
 
 
 class _Unreadable:

@@ -23,7 +23,7 @@ from gossamer.crdt.core.marks import DEFAULT_MARKS
 from gossamer.crdt.core.path import OFFSET_MAX, Name, Path, Step, WireStep, as_keys, as_steps, resolved
 from gossamer.crdt.core.removal import TotalsPlain, counters_in
 from gossamer.crdt.core.value import pack, unpack
-from gossamer.crdt.engine.change import CHANGE_BYTES_MAX, Change, Item
+from gossamer.crdt.engine.change import CHANGE_BYTES_MAX, LARGE_CHANGE_BYTES_MAX, Change, Item
 from gossamer.crdt.engine.creations import Creations
 from gossamer.crdt.engine.retirement import Barrier
 from gossamer.crdt.engine.tree import Tree
@@ -39,6 +39,8 @@ from gossamer.crdt.types.flag import Turn
 from gossamer.crdt.types.map import Delete, MapStore
 from gossamer.crdt.types.register import Write
 from gossamer.crdt.types.remove_wins_set import Settle
+
+PADDING_MAX = 1 << 17  # operations in one change of ``pad``, at four bytes each
 
 
 class _NotRepeatable(Exception):
@@ -92,6 +94,7 @@ class Rebase:
         self._actors: Sequence[str] = ()  # its old author, and then the actors of its old references
         self._names: dict[str, int] = {}  # its new references
         self._only_creates = False
+        self._bytes_max = CHANGE_BYTES_MAX
 
     def repeat(self, change: Change) -> list[Change] | None:
         """Return what ``change`` becomes, or None if it cannot be repeated. Garbage collection becomes nothing."""
@@ -123,15 +126,18 @@ class Rebase:
     def pad(self, change: Change) -> list[Change]:
         """Return operations without an effect, one for each that the conversion of ``change`` has just left out."""
         count = change.seq + change.count - 1 - self._ends[change.actor] - self._last
-        if not count:
-            return []
-        self._names = {}
-        first = self._last + 1
-        self._last += count
-        return [self._change([Barrier("", False)] * count, first, change.hlc)]
+        padding = []
+        for done in range(0, count, PADDING_MAX):
+            barriers = [Barrier("", False)] * min(PADDING_MAX, count - done)
+            self._names = {}
+            padding.append(self._change(barriers, self._last + 1, change.hlc))
+            self._last += len(barriers)
+        return padding
 
     def _begin(self, change: Change) -> None:
         self._only_creates = type(change.ops) is Creations
+        # Only a large change shows that no member of 0.8 remains, which could not receive another one.
+        self._bytes_max = LARGE_CHANGE_BYTES_MAX if change.size > CHANGE_BYTES_MAX else CHANGE_BYTES_MAX
         self._actors = [change.actor, *change.names]
         self._names = {}
         for actor, seq in change.needs.items():
@@ -143,7 +149,7 @@ class Rebase:
         is_absolute = stamp < self._stamp
         step = stamp if is_absolute else stamp - self._stamp
         change = Change(self._actor, seq, stamp, Item(deps or 0, step, ops, tuple(self._names), is_absolute))
-        if len(change.item()) > CHANGE_BYTES_MAX:
+        if len(change.item()) > self._bytes_max:
             raise _NotRepeatable
         self._listed |= self._needs
         self._needs = {}

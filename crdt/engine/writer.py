@@ -34,7 +34,7 @@ from gossamer.crdt.core.path import (
     resolved,
 )
 from gossamer.crdt.core.slots import Slot, copy_slot
-from gossamer.crdt.engine.change import CHANGE_BYTES_MAX, Change, Item
+from gossamer.crdt.engine.change import CHANGE_BYTES_MAX, LARGE_CHANGE_BYTES_MAX, Change, Item
 from gossamer.crdt.engine.digest import Digest
 from gossamer.crdt.engine.events import Conflict, Events, conflicts_under
 from gossamer.crdt.engine.history import History
@@ -56,7 +56,7 @@ class DocumentWriter(Tree):
     ``require_open``, ``forgets``, ``check_op``, ``weakly``, ``bulk``, ``stale``, ``reconcile``, ``version``,
     ``write_weakly``, ``has_emptied``, ``conflicts_below``, ``pager``, ``has_paged_maps``, ``before_write``,
     ``deleting``, ``is_deleting``, ``may_pack``, ``begin_change``, ``commit_change``, ``has_older_replicas``,
-    ``has_removed_own_rows``.
+    ``has_removed_own_rows``, ``allows_large_changes``.
     """
 
     def __init__(
@@ -73,6 +73,7 @@ class DocumentWriter(Tree):
         self.is_deleting = False  # for the guard: the change that begins only deletes
         self.check_op: Callable[[Op], None] | None = None  # rejects a local operation by raising
         self.may_pack = False  # whether one change may create many records, as ``PackedCreations``
+        self.allows_large_changes = False  # whether its owner can send a transaction of more than one frame's size
         # Whether a replica may still run release 0.8, which purges tombstones and knows no ``Conceal``.
         self.has_older_replicas: Callable[[], bool] = lambda: False
         self.actor_of: Callable[[str], str] = check_actor
@@ -141,7 +142,7 @@ class DocumentWriter(Tree):
         Transactions nest. An exception that leaves an inner block undoes only the writes of that block, and nothing is
         committed before the outermost block ends.
         """
-        return Transaction(self)
+        return Transaction(self, may_be_large=self.allows_large_changes)
 
     def write(self, op: Op, checked: bool = False, found: Any = None) -> None:
         if self.on_access is not None:
@@ -454,10 +455,13 @@ class DocumentWriter(Tree):
             needs[actor] = count
         return Change(self.actor, seq, stamp, Item(deps or 0, step, ops, tuple(names), is_absolute), needs)
 
-    def _require_fit(self, change: Change) -> None:
+    def _require_fit(self, change: Change, may_be_large: bool = False) -> None:
         size = len(change.item())
         if size > CHANGE_BYTES_MAX:
-            raise ChangeTooLarge(size, CHANGE_BYTES_MAX)
+            if not may_be_large or self.has_older_replicas():
+                raise ChangeTooLarge(size, CHANGE_BYTES_MAX, has_older_member=may_be_large)
+            if size > LARGE_CHANGE_BYTES_MAX:
+                raise ChangeTooLarge(size, LARGE_CHANGE_BYTES_MAX)
         if change.seq + len(change.what.ops) - 1 > SEQ_MAX:
             raise CrdtError(f"actor {self.actor} has run out of sequence numbers; call `renew()` with a new name")
 
@@ -501,12 +505,13 @@ class Transaction:
     """
 
     __slots__ = (
-        "_checks", "_doc", "_grown", "_must_prune", "_ops", "_paths", "_savepoint", "_stamp", "_undo", "_weak",
-        "_weak_stamp", "upcoming",
+        "_checks", "_doc", "_grown", "_may_be_large", "_must_prune", "_ops", "_paths", "_savepoint", "_stamp", "_undo",
+        "_weak", "_weak_stamp", "upcoming",
     )  # fmt: skip
 
-    def __init__(self, doc: DocumentWriter, weak_stamp: int | None = None) -> None:
+    def __init__(self, doc: DocumentWriter, weak_stamp: int | None = None, may_be_large: bool = False) -> None:
         self._doc = doc
+        self._may_be_large = may_be_large  # only a program's transaction, and not a single write of several operations
         self._weak_stamp = weak_stamp  # for the writes of the innermost block
         self._weak: list[_WeakWrite] = []  # the writes whose timestamp is not that of the change
         self._ops: list[Op] = []
@@ -554,7 +559,7 @@ class Transaction:
         doc = self._doc
         count = len(self._ops)
         if count >= OPS_UNCHECKED and count.bit_count() == 1:
-            doc._require_fit(doc._change(tuple(self._ops), self.upcoming - count, self._stamp))
+            doc._require_fit(doc._change(tuple(self._ops), self.upcoming - count, self._stamp), self._may_be_large)
         steps = (op.path,) if type(op.path) is str else as_steps(op.path, [doc.actor, *doc._names])
         self._paths.append(steps)
         dot = self.upcoming * ONE + doc.index
@@ -633,7 +638,7 @@ class Transaction:
             for check in self._checks:
                 check()
             change = doc._change(tuple(ops), self.upcoming - len(ops), self._stamp)
-            doc._require_fit(change)  # the change keeps the bytes that this encodes
+            doc._require_fit(change, self._may_be_large)  # the change keeps the bytes that this encodes
         except BaseException:
             self._roll_back()
             raise

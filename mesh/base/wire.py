@@ -6,8 +6,9 @@ from typing import Union
 
 import msgspec
 
-from gossamer.mesh.base.messages import LinkMessage, kinds
+from gossamer.mesh.base.messages import FrameOffer, LinkMessage, kinds
 from gossamer.transport.errors import PeerFault
+from gossamer.transport.frame import is_large, parse
 from gossamer.transport.identity import NodeId
 
 _KINDS = {kind.__struct_config__.tag: kind for kind in kinds()}
@@ -36,6 +37,11 @@ _HOPS_AT = 4  # the index of ``Relayed.hops``, after tag, to, sender and number
 
 def encode(message: LinkMessage) -> bytes:
     return _encoder.encode(message)
+
+
+def frame_or_offer(raw: bytes) -> bytes:
+    """Return what to send for a signed frame: the frame itself, or an offer if it is too large for a link."""
+    return encode(FrameOffer(parse(raw).stub(), len(raw))) if is_large(raw) else raw
 
 
 def decode(peer: NodeId, raw: bytes) -> LinkMessage:

@@ -2,7 +2,8 @@
 
 A snapshot may be as large as the space, so it is only offered, and the peer requests its chunks and blocks by digest
 (``snapshot_offers.py``). Requested frames of that space wait until the peer is done, since they cannot be applied
-without the snapshot, and would be sent again after each interruption.
+without the snapshot, and would be sent again after each interruption. A large frame is only offered too
+(``frame_parts.py``).
 """
 
 from __future__ import annotations
@@ -11,13 +12,17 @@ from collections import deque
 from collections.abc import Callable, Mapping
 
 from gossamer.mesh.base.dispatch import Handled
-from gossamer.mesh.base.messages import OPEN_OFFERS_MAX, BlockRequest, SnapshotDone
+from gossamer.mesh.base.messages import OPEN_OFFERS_MAX, BlockRequest, FrameRequest, SnapshotDone
+from gossamer.mesh.base.wire import frame_or_offer
+from gossamer.mesh.core.frame_parts import FrameParts
 from gossamer.mesh.core.snapshot_offers import Messages, SnapshotOffers
 from gossamer.mesh.messaging.topics.topic import Topics
 from gossamer.mesh.protocol.effects import Event, Held, PushRefused, Served, Slot
 from gossamer.mesh.state.disk.pieces import PieceReader
 from gossamer.mesh.state.spaces import Spaces
 from gossamer.transport.base import Env, Lane, Link
+from gossamer.transport.errors import FrameInvalid
+from gossamer.transport.frame import is_large, parse_stub
 from gossamer.transport.identity import NodeId
 
 READ_BYTES = 64 << 10  # from the journal at a time, per peer
@@ -49,7 +54,12 @@ class Serving:
         self._verifier = spaces.reception.verifier
         self._queues: dict[NodeId, _PeerQueue] = {}
         self._offers = SnapshotOffers(env, on_expired=self.go)
-        self.handles: Handled = {BlockRequest: self._on_request, SnapshotDone: self._on_done}
+        self._parts = FrameParts(env, spaces.logs)
+        self.handles: Handled = {
+            BlockRequest: self._on_request,
+            SnapshotDone: self._on_done,
+            FrameRequest: self._on_frame_request,
+        }
 
     @property
     def waiting(self) -> int:
@@ -60,6 +70,8 @@ class Serving:
         """Send a new frame to ``peers``. A peer whose lane is full is reported, and has to request the frame later."""
         source = self._topics if self._topics.holds(held.slot) else self._spaces.logs
         raw = source.frame_at(held.slot, held.first)
+        if raw is not None:
+            raw = frame_or_offer(raw)
         for peer in peers:
             if (link := self._links.get(peer)) is None:
                 continue
@@ -94,6 +106,18 @@ class Serving:
             queue.answers.append(self._offers.answer(peer, request))
             self.go(peer)
 
+    def _on_frame_request(self, peer: NodeId, request: FrameRequest) -> None:
+        try:
+            stub = parse_stub(request.stub)
+        except FrameInvalid:
+            return  # as for any other frame that this node lacks
+        if not self._allows(peer, stub.stream):
+            return
+        queue = self._queues.setdefault(peer, _PeerQueue())
+        if len(queue.answers) < ANSWERS_MAX:
+            queue.answers.append(self._parts.answer(stub, request.offset))
+            self.go(peer)
+
     def _on_done(self, peer: NodeId, message: SnapshotDone) -> None:
         """End an offer, and send the frames that follow its snapshot."""
         self._offers.end(peer, message.stream)
@@ -113,6 +137,7 @@ class Serving:
     def close(self) -> None:
         self._queues.clear()
         self._offers.close()
+        self._parts.close()
 
     def go(self, peer: NodeId) -> None:
         """Send until the lane is full, or nothing is left. Each turn sends ``TURN_BYTES``."""
@@ -170,7 +195,11 @@ class Serving:
                 return
             frames = found
             last = self._spaces.logs.last_of(found[-1]) if found else after
-        if frames:
+        if any(map(is_large, frames)):
+            # The peer could not apply what follows yet, so it asks for that once it has the frame.
+            queue.ready.extend(map(frame_or_offer, frames))
+            self._feed(Served(peer, slot, last))
+        elif frames:
             queue.ready.extend(frames)
             queue.wanted[slot] = last
         else:
@@ -209,7 +238,7 @@ class _PeerQueue:
     def __init__(self) -> None:
         self.wanted: dict[Slot, int] = {}  # logs to read, each with the position after which to continue
         self.deferred: dict[str, dict[Slot, int]] = {}  # the same by stream, while the peer fetches its snapshot
-        self.answers: deque[Messages] = deque()  # offers, and the answers to requests for blocks
+        self.answers: deque[Messages] = deque()  # offers, and the answers to requests for blocks and parts
         self.ready: deque[bytes] = deque()  # frames that have been read
         self.sent = 0  # bytes since the last pause; at ``TURN_BYTES`` it pauses until the next turn of the loop
         # By stream: the id of the last snapshot for this peer, and the logs whose requests it has answered.

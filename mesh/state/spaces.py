@@ -148,6 +148,7 @@ class Spaces:
         )
         self.fetches = self._transfers.fetches
         self.handles: Handled = {
+            **self.reception.large_frames.handles,
             **self._transfers.handles,
             Durable: self._on_report,
             DurableAsk: self._on_report_wanted,
@@ -279,6 +280,7 @@ class Spaces:
         for replica in self._replicas.values():
             replica.watches.end()
         self.reception.verifier.close()
+        self.reception.large_frames.close()
         self._transfers.close()
         self.confirmations.close()
         self.opened.pending.close()
@@ -518,10 +520,11 @@ class Spaces:
     # -- what arrives from peers -------------------------------------------------------------------------------------
 
     def arriving(self) -> list[NodeId]:
-        """Return the peers whose data is received and not applied yet, or whose snapshot is being fetched."""
+        """Return the peers whose data is received and not applied yet, or whose snapshot or frame is being fetched."""
         senders = (replica.state.incoming.sender for replica in self._replicas.values())
         joining = [sender for sender in senders if sender is not None]
-        return list(dict.fromkeys((*self.reception.verifier.senders, *self._transfers.active_senders(), *joining)))
+        fetching = [*self._transfers.active_senders(), *self.reception.large_frames.active_senders()]
+        return list(dict.fromkeys((*self.reception.verifier.senders, *fetching, *joining)))
 
     def _on_report_wanted(self, peer: NodeId, message: DurableAsk) -> None:
         self._on_report(peer, message)

@@ -35,6 +35,7 @@ TARGETS: dict[str, Target] = {
     "forgetting": Target(histories.forgetting, histories.seeds),
     "frame": Target(wire.frame, lambda: [wire.sealed().raw]),
     "stub": Target(wire.stub, lambda: [wire.sealed().stub()]),
+    "parts": Target(wire.parts, lambda: [wire.sealed().raw]),
     "message": Target(wire.message, wire.messages),
     "member": Target(wire.member, lambda: list(wire.records())),
     "folded": Target(wire.folded, wire.snapshots),

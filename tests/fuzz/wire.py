@@ -9,6 +9,9 @@ from gossamer.mesh.base.messages import (
     BlockData,
     BlockRequest,
     Contact,
+    FrameOffer,
+    FramePart,
+    FrameRequest,
     Have,
     IHave,
     Post,
@@ -22,6 +25,7 @@ from gossamer.mesh.base.wire import KindUnknown
 from gossamer.mesh.base.wire import decode as decode_message
 from gossamer.mesh.base.wire import encode as encode_message
 from gossamer.mesh.protocol import record
+from gossamer.mesh.state.intake.large_frames import joined
 from gossamer.mesh.state.replica.model.snapshot import Snapshot
 from gossamer.transport.errors import FrameInvalid, HandshakeError, PeerFault
 from gossamer.transport.frame import GENESIS, SignedFrame, is_signed_frame, parse, parse_stub, seal
@@ -63,6 +67,12 @@ def stub(raw: bytes) -> None:
         return
     assert read.stub() == raw
     assert read.is_authentic(MESH, ED25519) == (raw == sealed().stub())
+
+
+def parts(raw: bytes) -> None:
+    """The parts of a large frame: only those of the offered frame are taken for it."""
+    read = joined(parse_stub(sealed().stub()), [raw[:100], raw[100:]])
+    assert (read is not None) == (raw == sealed().raw)
 
 
 def message(raw: bytes) -> None:
@@ -148,6 +158,7 @@ def messages() -> list[bytes]:
         Send(b"\x01"), Post(b"lifelife", 1, 2, b"\xc0"),
         SnapshotOffer("main", b"data", []), SnapshotOffer("main", b"", [(bytes(16), 9000), (b"d" * 16, 1)]),
         BlockRequest("main", 7, [bytes(16), b"d" * 16]), BlockData("main", 7, 0, b"data"), SnapshotDone("main", True),
+        FrameOffer(sealed().stub(), 2 << 20), FrameRequest(sealed().stub(), 0), FramePart(sealed().digest, 0, b"data"),
     ]  # fmt: skip
     return [encode_message(each) for each in said]
 

@@ -10,9 +10,19 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from gossamer.transport.base import FRAME_BYTES_MAX
+from gossamer.transport.base import FRAME_BYTES_MAX, LARGE_FRAME_BYTES_MAX
 from gossamer.transport.errors import FrameInvalid
-from gossamer.transport.frame import GENESIS, ITEMS_MAX, PURPOSE, SignedFrame, is_signed_frame, parse, parse_stub, seal
+from gossamer.transport.frame import (
+    GENESIS,
+    ITEMS_MAX,
+    KIND_TOPIC,
+    PURPOSE,
+    SignedFrame,
+    is_signed_frame,
+    parse,
+    parse_stub,
+    seal,
+)
 from gossamer.transport.identity import ED25519, Identity, verify
 from gossamer.transport.mesh_keys import admission
 
@@ -110,10 +120,21 @@ def test_the_same_content_seals_to_the_same_bytes() -> None:
 def test_bounds_at_sealing() -> None:
     for wrong in (
         {"items": ()}, {"items": (b"\x01",) * (ITEMS_MAX + 1)}, {"stream": ""}, {"stream": "x" * 129},
-        {"items": (b"\xc6" + bytes(FRAME_BYTES_MAX),)},
+        {"items": (b"\x01", bytes(FRAME_BYTES_MAX))}, {"items": (bytes(FRAME_BYTES_MAX),), "kind": KIND_TOPIC},
+        {"items": (bytes(LARGE_FRAME_BYTES_MAX),)},
     ):  # fmt: skip
         with pytest.raises(ValueError):
             sealed(**wrong)
+
+
+def test_only_a_frame_with_one_change_of_a_space_may_be_large() -> None:
+    large = sealed(items=(bytes(FRAME_BYTES_MAX),))
+    assert parse(large.raw).is_authentic(MESH, ED25519)
+    of_topic = large.raw[:1] + bytes([KIND_TOPIC]) + large.raw[2:]
+    with_two_items = sealed().raw + bytes(FRAME_BYTES_MAX)
+    for raw in (of_topic, with_two_items, large.raw + bytes(LARGE_FRAME_BYTES_MAX)):
+        with pytest.raises(FrameInvalid, match="size"):
+            parse(raw)
 
 
 @settings(max_examples=100, deadline=None)

@@ -16,6 +16,7 @@ from typing import NamedTuple
 import msgspec
 
 from gossamer.mesh.base.messages import Compare, Have, Holds, Position, Want
+from gossamer.mesh.base.wire import frame_or_offer
 from gossamer.mesh.protocol.effects import Held
 from gossamer.mesh.state.replica.replica import Replica
 from gossamer.transport.base import SECOND, StorageFault
@@ -205,9 +206,10 @@ class Exchange:
             return None
         log = self._replica.logs[held.slot.origin]
         try:
-            return self._replica.frame_at(log, held.first)
+            raw = self._replica.frame_at(log, held.first)
         except StorageFault:
             return None
+        return None if raw is None else frame_or_offer(raw)
 
     def on_held(self, held: Held) -> bool:
         """Note that a log has grown, and return whether that completes a request."""

@@ -15,6 +15,7 @@ from gossamer.mesh.protocol.reasons import DropReason
 from gossamer.mesh.state.base.services import Services
 from gossamer.mesh.state.disk.journal import GROUP_COMMIT_DELAY_LARGE_NS, GROUP_COMMIT_DELAY_NS
 from gossamer.mesh.state.intake.authorization import Authorization
+from gossamer.mesh.state.intake.large_frames import LargeFrames
 from gossamer.mesh.state.intake.verifier import Done, Pending, Verifier
 from gossamer.mesh.state.replica.logs import backup, forks, own_log, revocation
 from gossamer.mesh.state.replica.model.fork_proof import Proof
@@ -40,6 +41,7 @@ class Reception:
         "_replicas",
         "_reported",
         "_services",
+        "large_frames",
         "verifier",
     )
 
@@ -64,6 +66,7 @@ class Reception:
             is_ready=self._is_ready,
             give_way_ns=services.journal.give_way_ns,
         )
+        self.large_frames = LargeFrames(services, replicas, self.verifier, is_elsewhere)
         self._reported: dict[Origin | None, int] = {}  # when each clock was reported; None is this node's clock
         self._in_time_ms = 0  # timestamps up to this one are known not to be too far ahead
 
