@@ -251,6 +251,12 @@ class Paged(MutableMapping[str, Slot]):
         self._count += len(keys)
         self._recent = {}
 
+    def replace_written(self, key: str, entry: Slot | bytes | None) -> None:
+        """Set or delete the entry under a key that is in ``written``, or in no layer at all."""
+        self._count += (entry is not None) - (self.written.get(key) is not None)
+        self.written[key] = entry
+        self._recent.pop(key, None)
+
     def replace_encoded(self, key: str, body: bytes | None) -> None:
         """Replace or delete an entry that exists, without reading it."""
         self.written[key] = body

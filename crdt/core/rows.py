@@ -251,6 +251,15 @@ def single_write(body: bytes | None) -> SingleWrite | None:
         return None
 
 
+def single_author(body: bytes) -> tuple[str, SingleWrite] | None:
+    """Like ``single_write``, with its actor."""
+    try:
+        register = _decode_register(body)
+    except (msgspec.MsgspecError, ValueError):
+        return None
+    return register.actors[0], register.objects.only.writes.only
+
+
 def single_values(bodies: Sequence[bytes | None]) -> Sequence[bytes | None]:
     """Return the packed value of each body that is a register with one write."""
     try:
@@ -267,16 +276,36 @@ def latest_writes(body: bytes | None) -> dict[str, int]:
     """
     if body is not None and is_row(body):
         row = _decode_writers(body)
-        if row.lists:
-            return {}
-        if isinstance(row.writes, bytes):
-            return {row.actors[0]: row.seq + max(row.writes)}
-        return {row.actors[rank]: seq for rank, seq, _ in sorted(row.writes)}
-    try:
-        register = _decode_register(body or b"")
-    except (msgspec.MsgspecError, ValueError):
+        return {} if row.lists else _latest_in(row)
+    written = single_author(body or b"")
+    if written is None:
         return {}
-    return {register.actors[0]: register.objects.only.writes.only.seq}
+    actor, write = written
+    return {actor: write.seq}
+
+
+def row_writers(body: bytes) -> tuple[dict[str, int], list[tuple[str, str, int, int]]]:
+    """Return the latest sequence number of each actor in a row, and its lists.
+
+    Each of those has its field, the actor and the sequence number of its insertion, and its length.
+    """
+    writers = _decode_writers(body)
+    lists = []
+    if writers.lists:
+        row = decode_row(body)
+        fields = [*row.values.items()]
+        writes = row.each_write()
+        for index in sorted(set(row.lists)):
+            field, elements = fields[index]
+            rank, seq, _ = writes[index]
+            lists.append((field, row.actors[rank], seq, len(elements)))
+    return _latest_in(writers), lists
+
+
+def _latest_in(row: _Writers) -> dict[str, int]:
+    if isinstance(row.writes, bytes):
+        return {row.actors[0]: row.seq + max(row.writes)}
+    return {row.actors[rank]: seq for rank, seq, _ in sorted(row.writes)}
 
 
 # -- checking the bodies of peers --------------------------------------------------------------------------------------

@@ -30,6 +30,7 @@ from gossamer.crdt.core.errors import CrdtError, InvalidBytes, UnknownOperation
 from gossamer.crdt.core.hlc import HLC_MAX
 from gossamer.crdt.engine.creations import Creations, PackedCreations
 from gossamer.crdt.engine.packing import Additions, packed, unpacked
+from gossamer.crdt.engine.parts import Parts, PartsFollow, combined
 
 FRAME_BYTES_MAX = 1 << 20  # must equal the limit of the transport
 CHANGE_BYTES_MAX = FRAME_BYTES_MAX - 4096  # an item must fit one frame, with its header and signature
@@ -43,7 +44,7 @@ NO_NAMES: Sequence[str] = ()
 # Checks the operations of a change that names no other actor. It rejects every reference, so it never collects a
 # dependency, and all such changes can share it.
 _NAMELESS = Needs("", NO_NAMES)
-_PACKED = (Additions, PackedCreations)  # these stand for several operations
+_PACKED = (Additions, PackedCreations, PartsFollow)  # these do not stand for exactly one operation
 _encode = msgspec.msgpack.Encoder().encode
 
 
@@ -110,7 +111,7 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
     @property
     def is_packed(self) -> bool:
         """Whether it creates records in the packed form."""
-        return type(self.what.ops) is Creations
+        return type(self.what.ops) in (Creations, Parts)
 
     @property
     def size(self) -> int:
@@ -136,7 +137,9 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
         """Return the fields of a local change's item."""
         what = self.what
         ops: Any = what.ops
-        if len(ops) > 1:
+        if type(ops) is Parts:
+            ops = ops.wire()
+        elif len(ops) > 1:
             ops = (ops.packed,) if type(ops) is Creations else packed(ops)
         if what.is_absolute:
             return (what.deps, what.step, ops, what.names, True)
@@ -280,6 +283,10 @@ def _checked(change: Change) -> Change:
     if len(ops) == 1 and isinstance(ops[0], PackedCreations):
         what.ops = ops[0].checked()
         ops = ()  # they are all checked, and refer to no actor
+    elif ops and isinstance(ops[0], PartsFollow):
+        writes = [op.checked() if isinstance(op, PackedCreations) else op for op in ops[1:]]
+        what.ops = combined(writes)
+        ops = [op for op in writes if not isinstance(op, Creations)]
     if not what.ops or not 0 < change.seq <= SEQ_MAX + 1 - len(what.ops) or not 0 <= change.hlc <= HLC_MAX:
         raise InvalidBytes("malformed change: it has no operations, or is out of bounds")
     names = what.names

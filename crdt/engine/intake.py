@@ -8,19 +8,22 @@ without a call. ``tests/crdt/test_fast_paths.py`` checks that the three agree.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 from weakref import ref as weakref
 
-from gossamer.crdt.core.clock import INDEX_BITS, ONE
+from gossamer.crdt.core.causal import Op
+from gossamer.crdt.core.clock import INDEX_BITS, ONE, Dot
 from gossamer.crdt.core.errors import ActorReused, LogClosed
-from gossamer.crdt.core.marks import DEFAULT_MARKS
+from gossamer.crdt.core.marks import DEFAULT_MARKS, subject_of
 from gossamer.crdt.core.path import Path, as_keys, is_deep
 from gossamer.crdt.engine.buffer import CausalBuffer
 from gossamer.crdt.engine.change import NO_NEEDS, Change
 from gossamer.crdt.engine.creations import Creations
 from gossamer.crdt.engine.events import Event, Events, events_at, touched
 from gossamer.crdt.engine.paging import page_if_large
+from gossamer.crdt.engine.parts import Parts, parts_of
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.types.map import MapStore
 
@@ -71,9 +74,10 @@ class Intake(DocumentWriter):
             return self._apply_each(batch, events, admitted)
         if self.has_paged_maps or self.before_write is not None:
             for change in batch:
-                ops = change.what.ops
-                if type(ops) is not Creations or not ops.are_new(self._root):
-                    self._prepare(ops)
+                if type(change.what.ops) in (Creations, Parts):
+                    self._prepare_parts(change.what.ops)
+                else:
+                    self._prepare(change.what.ops)
         change = batch[0]
         try:
             index = self.actors.indices[change.actor]
@@ -142,7 +146,7 @@ class Intake(DocumentWriter):
         upcoming = first
         causes: list[Mapping[str, int]] = []
         for change in batch:
-            if change.seq != upcoming or change.actor != author or type(change.what.ops) is Creations:
+            if change.seq != upcoming or change.actor != author or type(change.what.ops) in (Creations, Parts):
                 return self._apply_each(batch, events, admitted)
             if change.needs is not NO_NEEDS:
                 if self._missing(change) is not None:
@@ -314,16 +318,10 @@ class Intake(DocumentWriter):
         stamp = change.hlc
         dot = change.seq << INDEX_BITS | index
         refs = self._refs_of(change.names) if change.names else []
-        if type(ops) is Creations and ops.are_new(self._root):
-            page_if_large(self, ops.packed.table, len(ops.packed.ids))
-            self._announce(ops.packed.table, ops.packed.ids)
-            ops.perform(self._root, dot, stamp)
+        if change.is_packed:
+            self._perform_parts(ops, dot, refs, stamp)
         else:
-            if self.has_paged_maps or self.before_write is not None:
-                self._prepare(ops)
-            for op in ops:
-                self._perform(op, dot, refs, stamp)
-                dot += ONE
+            self._perform_each(ops, dot, refs, stamp)
         self._clock[index] += change.count
         self._note_stale((change,))
         if self._digest is not None:
@@ -342,6 +340,48 @@ class Intake(DocumentWriter):
             self._history.append(change)
         if out is not None:
             out.append(change)
+
+    def _perform_each(self, ops: Sequence[Op], dot: Dot, refs: Sequence[int], stamp: int) -> None:
+        if self.has_paged_maps or self.before_write is not None:
+            self._prepare(ops)
+        for op in ops:
+            self._perform(op, dot, refs, stamp)
+            dot += ONE
+
+    def _perform_parts(self, ops: Sequence[Op], dot: Dot, refs: Sequence[int], stamp: int) -> None:
+        """Perform a packed change. Its creations under unused ids are stored at once."""
+        for part, are_new in zip(parts_of(ops), self._prepare_parts(ops), strict=True):
+            if are_new:
+                assert type(part) is Creations
+                page_if_large(self, part.packed.table, len(part.packed.ids))
+                part.perform(self._root, dot, stamp)
+            else:
+                self._perform_each(part, dot, refs, stamp)  # it pins the rows that earlier parts have added
+            dot += len(part) * ONE
+
+    def _prepare_parts(self, ops: Sequence[Op]) -> list[bool]:
+        """Like ``_prepare``, for a packed change. Returns for each part whether it only creates records that are new.
+
+        It reads all blocks before the first part is performed, so that an error cannot leave half a change.
+        """
+        parts = parts_of(ops)
+        written: defaultdict[str, set[Any]] = defaultdict(set)  # the ids that earlier parts write, by table
+        found = []
+        for part in parts:
+            are_new = False
+            if type(part) is Creations:
+                ids = written[part.packed.table]
+                are_new = ids.isdisjoint(part.packed.ids) and part.are_new(self._root)
+                ids.update(part.packed.ids)
+                self._announce(part.packed.table, part.packed.ids)
+            else:
+                for op in part:
+                    if subject := subject_of(as_keys(op.path)):
+                        written[subject[0]].update(subject[1:])
+            if not are_new and (self.has_paged_maps or self.before_write is not None):
+                self._prepare(part)
+            found.append(are_new)
+        return found
 
     def _drop_implied_deps(self, causes: Iterable[Mapping[str, int]]) -> None:
         """Drop the dependencies of applied changes from those of the next local one, since they are implied.

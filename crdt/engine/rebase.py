@@ -25,6 +25,7 @@ from gossamer.crdt.core.removal import TotalsPlain, counters_in
 from gossamer.crdt.core.value import pack, unpack
 from gossamer.crdt.engine.change import CHANGE_BYTES_MAX, LARGE_CHANGE_BYTES_MAX, Change, Item
 from gossamer.crdt.engine.creations import Creations
+from gossamer.crdt.engine.parts import combined, parts_of
 from gossamer.crdt.engine.retirement import Barrier
 from gossamer.crdt.engine.tree import Tree
 from gossamer.crdt.sequence.edits import RANGE_FIELDS, Erase, Insert, Place
@@ -93,7 +94,7 @@ class Rebase:
         # The change in progress.
         self._actors: Sequence[str] = ()  # its old author, and then the actors of its old references
         self._names: dict[str, int] = {}  # its new references
-        self._only_creates = False
+        self._only_creates = False  # true in a part that has packed creations
         self._bytes_max = CHANGE_BYTES_MAX
 
     def repeat(self, change: Change) -> list[Change] | None:
@@ -135,7 +136,6 @@ class Rebase:
         return padding
 
     def _begin(self, change: Change) -> None:
-        self._only_creates = type(change.ops) is Creations
         # Only a large change shows that no member of 0.8 remains, which could not receive another one.
         self._bytes_max = LARGE_CHANGE_BYTES_MAX if change.size > CHANGE_BYTES_MAX else CHANGE_BYTES_MAX
         self._actors = [change.actor, *change.names]
@@ -159,16 +159,27 @@ class Rebase:
     # -- operations --------------------------------------------------------------------------------------------------
 
     def _convert_all(self, change: Change) -> Sequence[Op]:
+        writes: list[Op | Creations] = []
+        first = change.seq
+        for part in parts_of(change.ops):
+            self._only_creates = type(part) is Creations
+            ops = self._convert_part(change.actor, part, first)
+            if type(part) is Creations and ops == [*part]:
+                writes.append(part)  # the packed form, without which it might be too large
+            else:
+                writes += ops
+            first += len(part)
+        return combined(writes)
+
+    def _convert_part(self, actor: str, part: Sequence[Op], first: int) -> list[Op]:
         ops = []
-        for seq, op in enumerate(change.ops, change.seq):
+        for seq, op in enumerate(part, first):
             new = self._convert(op, seq)
             previous = self._last
             if new is not None:
                 ops.append(new)
                 self._last += 1
-            self._moved[change.actor].append((previous, self._last))
-        if type(change.ops) is Creations and ops == [*change.ops]:
-            return change.ops  # the packed form, without which it might not fit a frame
+            self._moved[actor].append((previous, self._last))
         return ops
 
     def _convert(self, op: Op, seq: int) -> Op | None:

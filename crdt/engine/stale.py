@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Any, Protocol
 
 from gossamer.crdt.core.causal import Op
 from gossamer.crdt.core.marks import DEFAULT_MARKS, subject_of
 from gossamer.crdt.core.path import as_keys
 from gossamer.crdt.engine.creations import Creations
+from gossamer.crdt.engine.parts import Parts
 from gossamer.crdt.types.map import MapStore
 
 
@@ -48,14 +49,18 @@ class Stale:
     def all_indexes(self) -> list[Any]:
         return [*self.indexes.values()]
 
-    def note(self, ops: Iterable[Op], root: MapStore) -> None:
+    def note(self, ops: Sequence[Op], root: MapStore) -> None:
         """Invalidate what these committed or applied operations have touched."""
+        if type(ops) is Parts:
+            for part in ops.parts:
+                self.note(part, root)
+            return
         marks = root.child(DEFAULT_MARKS, MapStore)
         if type(ops) is Creations and (marks is None or ops.packed.table not in marks.children):
-            if (index := self.indexes.get(ops.packed.table)) is not None:
-                index.invalidate_all(ops.packed.ids)
+            self.invalidate_records(ops.packed.table, ops.packed.ids)
             return
         previous: Any = None
+        ids: dict[str, list[str]] = {}  # by the key of an index, which takes many at once more quickly
         for op in ops:
             if op.path[:2] == previous or not op.shows:  # the fields of a record follow each other
                 continue
@@ -63,9 +68,14 @@ class Stale:
             if subject == previous:  # and so does its mark
                 continue
             previous = subject
-            self.invalidate(subject)
+            if len(subject) < 2 or type(subject[1]) is not str:
+                self.invalidate(subject)
+            elif subject[0] in self.indexes:
+                ids.setdefault(subject[0], []).append(subject[1])
             if marks is not None and subject:
                 self._note_defaults(marks, *subject)
+        for key, table_ids in ids.items():
+            self.invalidate_records(key, table_ids)
 
     def note_all(self, root: MapStore) -> None:
         """Invalidate everything, as after a join."""
@@ -81,6 +91,11 @@ class Stale:
         index = self.indexes.get(subject[0]) if subject else None
         if index is not None:
             index.invalidate(subject[1] if len(subject) > 1 and type(subject[1]) is str else None)
+
+    def invalidate_records(self, key: str, ids: Sequence[str]) -> None:
+        index = self.indexes.get(key)
+        if index is not None:
+            index.invalidate_all(ids)
 
     def _note_defaults(self, marks: MapStore, key: str, second: Any = None) -> None:
         """Note the groups of marks that a write below ``key`` and ``second`` may affect (``defaults.marks``).

@@ -19,7 +19,7 @@ from gossamer.crdt.core.causal import Op, Store
 from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE, SEQ_MAX, Dot
 from gossamer.crdt.core.errors import ActorReused, ChangeTooLarge, CrdtError, InvalidValue, LogClosed, TransactionOpen
 from gossamer.crdt.core.hlc import DEFAULT_STAMP, EXPANDED_STAMP, HLC_MAX, Hlc
-from gossamer.crdt.core.marks import DEFAULT_MARKS, TABLE_MARKS, subject_of
+from gossamer.crdt.core.marks import DEFAULT_MARKS, PARTS, RECORDS, TABLE_MARKS, subject_of
 from gossamer.crdt.core.paged import Paged, Pager
 from gossamer.crdt.core.path import (
     Name,
@@ -35,9 +35,12 @@ from gossamer.crdt.core.path import (
 )
 from gossamer.crdt.core.slots import Slot, copy_slot
 from gossamer.crdt.engine.change import CHANGE_BYTES_MAX, LARGE_CHANGE_BYTES_MAX, Change, Item
+from gossamer.crdt.engine.creations import Creations
 from gossamer.crdt.engine.digest import Digest
+from gossamer.crdt.engine.entry_undo import FormerEntries, ReplacedEntries
 from gossamer.crdt.engine.events import Conflict, Events, conflicts_under
 from gossamer.crdt.engine.history import History
+from gossamer.crdt.engine.parts import Parts, combined, joined
 from gossamer.crdt.engine.retirement import Barrier, Retire
 from gossamer.crdt.engine.stale import Stale
 from gossamer.crdt.engine.tree import Tree
@@ -55,7 +58,7 @@ class DocumentWriter(Tree):
     Internal: ``bundle_causes``, ``write``, ``seen``, ``refer``, ``upcoming``, ``together``, ``spelled``,
     ``require_open``, ``forgets``, ``check_op``, ``weakly``, ``bulk``, ``stale``, ``reconcile``, ``version``,
     ``write_weakly``, ``has_emptied``, ``conflicts_below``, ``pager``, ``has_paged_maps``, ``before_write``,
-    ``deleting``, ``is_deleting``, ``may_pack``, ``begin_change``, ``commit_change``, ``has_older_replicas``,
+    ``deleting``, ``is_deleting``, ``may_pack``, ``begin_change``, ``create_records``, ``has_older_replicas``,
     ``has_removed_own_rows``, ``allows_large_changes``.
     """
 
@@ -74,7 +77,7 @@ class DocumentWriter(Tree):
         self.check_op: Callable[[Op], None] | None = None  # rejects a local operation by raising
         self.may_pack = False  # whether one change may create many records, as ``PackedCreations``
         self.allows_large_changes = False  # whether its owner can send a transaction of more than one frame's size
-        # Whether a replica may still run release 0.8, which purges tombstones and knows no ``Conceal``.
+        # Whether a replica may still run release 0.8, which purges tombstones, and knows no ``Conceal`` or ``Parts``.
         self.has_older_replicas: Callable[[], bool] = lambda: False
         self.actor_of: Callable[[str], str] = check_actor
         self._clock: list[int] = []  # the count of applied operations, by actor number
@@ -184,10 +187,15 @@ class DocumentWriter(Tree):
         self._commit(self._change((op,), seq, stamp))
 
     def begin_change(self, key: str, ids: Iterable[str]) -> tuple[int, int]:
-        """Call the hooks of ``write``, for a change of these records that the caller performs and commits itself.
+        """Call the hooks of ``write``, for operations on these records that the caller performs itself.
 
-        Returns its first sequence number and its timestamp. If this raises, nothing has changed.
+        Returns their first sequence number and their timestamp. If this raises, nothing has changed.
         """
+        transaction = self._transaction
+        if transaction is not None:
+            transaction.check_size()
+            self._announce(key, ids)
+            return transaction.upcoming, transaction._stamp
         self._fill_events()
         if self.guard is not None:
             self.guard()
@@ -197,8 +205,19 @@ class DocumentWriter(Tree):
         self._clear_refs()
         return self._clock[self.index] + 1, self.hlc.tick()
 
-    def commit_change(self, ops: Sequence[Op], seq: int, stamp: int) -> None:
-        self._commit(self._change(ops, seq, stamp))
+    def create_records(self, creations: Creations) -> None:
+        """Write records whose ids have no entry and no mark. Outside a transaction, they must fit one change."""
+        key = creations.packed.table
+        ids = creations.packed.ids
+        seq, stamp = self.begin_change(key, ids)
+        creations.perform(self._root, seq << INDEX_BITS | self.index, stamp)
+        if self._transaction is None:
+            self._commit(self._change(creations if self.may_pack else [*creations], seq, stamp))
+            return
+        marks = self._root.child(TABLE_MARKS + key, MapStore)
+        maps = (self._root.child(key, MapStore), marks.child(RECORDS, MapStore), marks.child(PARTS, MapStore))
+        absent = [None] * len(ids)
+        self._transaction.note_entries(key, ids, creations, [(store, absent) for store in maps if store is not None])
 
     def _announce(self, key: str, ids: Iterable[str]) -> None:
         for id in ids:
@@ -486,7 +505,8 @@ class _Savepoint(NamedTuple):
     """The state of the outermost transaction when a nested one began."""
 
     outer: Transaction
-    ops_count: int
+    upcoming: int
+    writes_count: int
     undo_count: int
     names_count: int
     paths_count: int
@@ -501,12 +521,12 @@ class _WeakWrite(NamedTuple):
 class Transaction:
     """The context manager that ``Document.transaction`` returns. Its writes become one change, or are all undone.
 
-    Internal: ``upcoming``, ``write``, ``before_commit``.
+    Internal: ``upcoming``, ``write``, ``note_entries``, ``check_size``, ``is_weak``, ``before_commit``.
     """
 
     __slots__ = (
-        "_checks", "_doc", "_grown", "_may_be_large", "_must_prune", "_ops", "_paths", "_savepoint", "_stamp", "_undo",
-        "_weak", "_weak_stamp", "upcoming",
+        "_checks", "_doc", "_grown", "_may_be_large", "_must_prune", "_next_check", "_ops", "_paths", "_savepoint",
+        "_stamp", "_tables", "_undo", "_weak", "_weak_stamp", "upcoming",
     )  # fmt: skip
 
     def __init__(self, doc: DocumentWriter, weak_stamp: int | None = None, may_be_large: bool = False) -> None:
@@ -514,7 +534,9 @@ class Transaction:
         self._may_be_large = may_be_large  # only a program's transaction, and not a single write of several operations
         self._weak_stamp = weak_stamp  # for the writes of the innermost block
         self._weak: list[_WeakWrite] = []  # the writes whose timestamp is not that of the change
-        self._ops: list[Op] = []
+        self._ops: list[Op | Creations] = []
+        self._tables: tuple[str, ...] = ()  # the keys of those in which ``note_entries`` has noted writes
+        self._next_check = OPS_UNCHECKED  # the number of operations at which it checks its size
         self._checks: tuple[Callable[[], None], ...] = ()
         self._undo: list[Any] = []  # objects and their mementos, alternating, which saves a tuple for each write
         self._grown: Store | None = None  # the object of the latest operation, if that only added (``Op.adds``)
@@ -541,10 +563,12 @@ class Transaction:
             doc.require_open()
         if doc._unread is not None:
             doc._fill_events()
-        if self._paths:  # the object is used again, and must not commit or undo the writes of its earlier block
+        if self._paths or self._tables:  # it is used again, and must not commit or undo its earlier block's writes
             self._checks = ()
             self._weak = []
             self._ops = []
+            self._tables = ()
+            self._next_check = OPS_UNCHECKED
             self._undo = []
             self._grown = None
             self._paths = []
@@ -557,9 +581,7 @@ class Transaction:
     def write(self, op: Op, store: Any = None) -> None:
         """Perform a checked operation, and note how to undo it. ``store`` is its object, if the caller has it."""
         doc = self._doc
-        count = len(self._ops)
-        if count >= OPS_UNCHECKED and count.bit_count() == 1:
-            doc._require_fit(doc._change(tuple(self._ops), self.upcoming - count, self._stamp), self._may_be_large)
+        self.check_size()
         steps = (op.path,) if type(op.path) is str else as_steps(op.path, [doc.actor, *doc._names])
         self._paths.append(steps)
         dot = self.upcoming * ONE + doc.index
@@ -588,15 +610,50 @@ class Transaction:
         if doc.stale.indexes:
             doc.stale.invalidate(subject_of(steps))
 
+    def note_entries(self, key: str, ids: Sequence[str], ops: Creations | list[Op], former: FormerEntries) -> None:
+        """Add operations that the caller has performed after ``begin_change``, by replacing these records whole."""
+        stale = self._doc.stale
+        self._undo += (ReplacedEntries(stale, key, ids), former)
+        self._grown = None
+        if isinstance(ops, list):
+            self._ops += ops
+        else:
+            self._ops.append(ops)
+        self.upcoming += len(ops)
+        if key not in self._tables:
+            self._tables += (key,)
+        stale.invalidate_records(key, ids)
+
+    @property
+    def is_weak(self) -> bool:
+        """Whether the writes of the innermost block get a weak timestamp."""
+        return self._weak_stamp is not None
+
+    def check_size(self) -> None:
+        """Raise ``ChangeTooLarge`` early, so that an endless loop of writes does not use up the memory."""
+        doc = self._doc
+        count = self.upcoming - doc._clock[doc.index] - 1
+        if count >= self._next_check:
+            doc._require_fit(self._change(), self._may_be_large)
+            self._next_check = 2 * count
+
+    def _change(self) -> Change:
+        doc = self._doc
+        ops: Sequence[Any] = tuple(self._ops)
+        if self._tables and Creations in map(type, ops):
+            ops = combined(joined(ops))
+            if not doc.may_pack or (type(ops) is Parts and doc.has_older_replicas()):
+                ops = tuple(ops)
+        return doc._change(ops, doc._clock[doc.index] + 1, self._stamp)
+
     def before_commit(self, check: Callable[[], None]) -> None:
         """Call ``check`` after the last write. If it raises, all writes are undone."""
         self._checks += (check,)
 
     def _save(self) -> _Savepoint:
         self._grown = None  # the next write needs an undo entry of its own
-        return _Savepoint(
-            self, len(self._ops), len(self._undo), len(self._doc._refs), len(self._paths), self._weak_stamp
-        )
+        counts = len(self._ops), len(self._undo), len(self._doc._refs), len(self._paths)
+        return _Savepoint(self, self.upcoming, *counts, self._weak_stamp)
 
     def _roll_back_to(self, savepoint: _Savepoint) -> None:
         """Undo the writes since ``savepoint``."""
@@ -605,8 +662,8 @@ class Transaction:
             return  # it was aborted as a whole, and the document may be in another transaction by now
         self._undo_to(savepoint.undo_count)
         self._must_prune = True
-        self.upcoming -= len(self._ops) - savepoint.ops_count
-        del self._ops[savepoint.ops_count :]
+        self.upcoming = savepoint.upcoming
+        del self._ops[savepoint.writes_count :]
         del doc._refs[savepoint.names_count :]
         doc._names = dict(list(doc._names.items())[: savepoint.names_count])
         for steps in dict.fromkeys(self._paths[savepoint.paths_count :]):
@@ -630,14 +687,13 @@ class Transaction:
                 savepoint.outer._roll_back_to(savepoint)
             return
         doc = self._doc
-        ops = self._ops
-        if kind is not None or not ops:
+        if kind is not None or not self._ops:
             self._roll_back()
             return
         try:
             for check in self._checks:
                 check()
-            change = doc._change(tuple(ops), self.upcoming - len(ops), self._stamp)
+            change = self._change()
             doc._require_fit(change, self._may_be_large)  # the change keeps the bytes that this encodes
         except BaseException:
             self._roll_back()
@@ -645,6 +701,8 @@ class Transaction:
         doc._transaction = None
         if self._must_prune:
             self._prune()
+        else:
+            self._prune_tables()
         try:
             doc._commit(change)
         finally:
@@ -682,6 +740,13 @@ class Transaction:
         """Discard the objects that have become empty. Until the end they had to stay, since mementos refer to them."""
         for steps in dict.fromkeys(self._paths):
             self._doc.settle(steps, True)
+        self._prune_tables()
+
+    def _prune_tables(self) -> None:
+        for key in self._tables:
+            self._doc.settle((key,), True)
+            self._doc.settle((TABLE_MARKS + key, RECORDS), True)
+            self._doc.settle((TABLE_MARKS + key, PARTS), True)
 
     def _remember_deleted(self, children: dict[Any, Slot], key: Step) -> None:
         self._grown = None

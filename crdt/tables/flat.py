@@ -16,7 +16,6 @@ from typing import Any
 import msgspec
 
 from gossamer.crdt.core.blocks import EMPTY, NULL, position_of
-from gossamer.crdt.core.clock import INDEX_BITS
 from gossamer.crdt.core.hlc import WEAK_STAMPS
 from gossamer.crdt.core.marks import DEFAULT_MARKS, PARTS, RECORDS, TABLE_MARKS, is_reserved
 from gossamer.crdt.core.paged import FEW_KEYS, Paged
@@ -62,7 +61,7 @@ def plain_record(doc: DocumentWriter, key: str, id: str) -> Value:
 
 def plain_records(doc: DocumentWriter, key: str, ids: Sequence[str]) -> list[Value]:
     """Like ``plain_record`` for each of these valid ids. It is quickest for ``READ_TOGETHER`` neighbours."""
-    paged = paged_table(doc, key) if len(ids) > FEW_KEYS else None
+    paged = _paged_table(doc, key) if len(ids) > FEW_KEYS else None
     if paged is None:
         return [plain_record(doc, key, id) for id in ids]
     table, marks = paged
@@ -96,7 +95,7 @@ def stored_ids(doc: DocumentWriter, key: str, start: bytes, end: bytes) -> Itera
     return (id for id, _ in groupby(merge(*runs, key=position_of)))
 
 
-def paged_table(doc: DocumentWriter, key: str) -> tuple[Paged, Paged] | None:
+def _paged_table(doc: DocumentWriter, key: str) -> tuple[Paged, Paged] | None:
     """Return the records of a table and their marks, if both are paged and share their keys with no other object."""
     if doc.on_access is not None:
         doc.on_access()
@@ -184,7 +183,8 @@ def create_rows(
 ) -> int:
     """Create the first records, and return how many. That is 0 if the first one needs ``writing``.
 
-    They are one packed change. A document that may not pack writes one for each, with its operations spelled out.
+    They are one packed change, or a part of the open transaction. A document that may not pack writes one for
+    each, with its operations spelled out.
     ``on_loaded`` gets the ids and records of a large change, if they are still what reading them would return.
     """
     if not shape.is_flat or not may_bypass(doc) or is_reserved(key):
@@ -198,30 +198,22 @@ def create_rows(
     count = bisect_right([*accumulate(_sizes(rows))], CREATED_BYTES_MAX)
     if count and doc.may_pack:
         page_if_large(doc, key, count)
-        packed = PackedCreations(key, fields, lists, ids[:count], rows[:count])
-        if count <= FEW_KEYS:
-            _create(doc, packed, is_packed=True)
+        creations = Creations(PackedCreations(key, fields, lists, ids[:count], rows[:count]))
+        if count <= FEW_KEYS or doc._transaction is not None:
+            doc.create_records(creations)
             return count
-        operations = sum(doc._clock)
-        operations += _create(doc, packed, is_packed=True)
+        operations = sum(doc._clock) + len(creations)
+        doc.create_records(creations)
         if sum(doc._clock) == operations:  # else ``on_change`` has written too
-            on_loaded(packed.ids, plains[:count])
+            on_loaded(creations.packed.ids, plains[:count])
         return count
-    operations = sum(doc._clock)
     for at in range(count):
-        if sum(doc._clock) != operations:
-            return at  # ``on_change`` has written too, maybe under one of these ids
-        operations += _create(doc, PackedCreations(key, fields, lists, [ids[at]], [rows[at]]), is_packed=False)
+        creations = Creations(PackedCreations(key, fields, lists, [ids[at]], [rows[at]]))
+        operations = sum(doc._clock) + len(creations)
+        doc.create_records(creations)
+        if doc._transaction is None and sum(doc._clock) != operations:
+            return at + 1  # ``on_change`` has written too, maybe under one of the next ids
     return count
-
-
-def _create(doc: DocumentWriter, packed: PackedCreations, is_packed: bool) -> int:
-    """Perform and commit one change, and return the number of its operations."""
-    ops = Creations(packed)
-    seq, stamp = doc.begin_change(packed.table, packed.ids)
-    ops.perform(doc._root, seq << INDEX_BITS | doc.index, stamp)
-    doc.commit_change(ops if is_packed else list(ops), seq, stamp)
-    return len(ops)
 
 
 def _list_indices(shape: Shape, plain: Value) -> bytes | None:
@@ -293,7 +285,11 @@ def first_absent(ids: list[str], slots: list[Any]) -> list[str]:
 
 
 def may_bypass(doc: DocumentWriter) -> bool:
-    """Whether a change needs neither an undo log, nor a check of each operation or of its size."""
+    """Whether records may be written whole: no operation needs a check, or a timestamp of its own."""
     if doc.on_access is not None:
         doc.on_access()
-    return doc._transaction is None and doc.check_op is None and len(doc._news) <= NAMES_UNCHECKED
+    if doc.check_op is not None:
+        return False
+    if doc._transaction is not None:
+        return not doc._transaction.is_weak
+    return len(doc._news) <= NAMES_UNCHECKED  # else the change might be too large, and there is no undo

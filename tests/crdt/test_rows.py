@@ -184,6 +184,7 @@ def test_records_are_created_by_the_operations_of_the_general_way(records):
     packing_document("ann", packed, {}).table("t", Anything).update(by_id)
     Document("ann", on_change=single.append).table("t", Anything).update(by_id)
     doc = Document("ann", on_change=general.append)
+    doc.check_op = lambda op: None  # so it writes each operation by itself
     for id, record in by_id.items():
         with doc.transaction():
             doc.table("t", Anything)[id] = record

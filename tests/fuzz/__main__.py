@@ -20,7 +20,8 @@ INPUT_BYTES_MAX = 16_384
 # let in takes a thousand times as many as to read it.
 GUIDES = [
     *(f"gossamer.crdt.core.{name}" for name in ("array_parts", "path", "value")),
-    *(f"gossamer.crdt.engine.{name}" for name in ("change", "json_values", "packing", "retirement", "snapshot")),
+    *(f"gossamer.crdt.engine.{name}" for name in ("change", "json_values", "packing", "parts", "retirement")),
+    "gossamer.crdt.engine.snapshot",
     "gossamer.crdt.sequence.columns",
     "gossamer.crdt.types.counter_rows",
     "gossamer.mesh",

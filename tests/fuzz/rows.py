@@ -79,6 +79,12 @@ def reached() -> tuple[Snapshot, tuple[bytes, ...]]:
     for first, count in ((10, 1), (11, 3), (20, 6)):
         ann.table("t", Sale).update(_sales(first, count))
     ann.table("other", Sale).update(_sales(0, 2))
+    with ann.transaction():
+        sales = ann.table("t", Sale)
+        sales.update(_sales(30, 3))
+        del sales["31"], sales["2"]
+        sales.update(_sales(32, 2))
+        ann.table("other", Sale).update(_sales(2, 2))
     assert all(change.is_packed for change in log[written:])
     # Each is given the first free sequence number, so that it applies without the others.
     seq = log[written].seq
