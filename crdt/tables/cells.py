@@ -7,7 +7,7 @@ cell is *exact* if it stands for its value alone. The exact cells of one class c
 from __future__ import annotations
 
 import math
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from typing import Any, Literal, TypeAlias
@@ -71,6 +71,15 @@ def cell_or_null(value: Any) -> Cell:
         return cell_of(value)
     except ValueError:
         return None
+
+
+def datetime_cells(values: list[datetime | None]) -> list[Cell] | None:
+    """Like ``cell_of`` for each of these stored times, whose zones are fixed. None unless all cells are exact."""
+    try:
+        moments = [value if value is None or value.tzinfo is None else value.astimezone(UTC) for value in values]
+    except OverflowError:
+        return None
+    return [None if value is None else value.isoformat(" ") for value in moments]
 
 
 def is_exact(value: Any, cell: Cell) -> bool:

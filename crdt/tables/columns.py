@@ -18,7 +18,16 @@ import msgspec
 
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.value import Value
-from gossamer.crdt.tables.cells import INTEGER_END, Affinity, Cell, cell_of, cell_or_null, is_exact, json_bytes
+from gossamer.crdt.tables.cells import (
+    INTEGER_END,
+    Affinity,
+    Cell,
+    cell_of,
+    cell_or_null,
+    datetime_cells,
+    is_exact,
+    json_bytes,
+)
 from gossamer.crdt.tables.model import known_fields
 from gossamer.crdt.tables.outline import FieldOutline, TypeOutline, shape_outlines
 from gossamer.crdt.tables.outlined_model import OUTLINES_CACHED, OutlinedModel, missing_field, read_value
@@ -93,6 +102,8 @@ class StoredColumn:
         values = self._converted_together(plains)
         if values is not None and self._are_cells(values):
             return values, marks
+        if values is not None and self._cls is datetime and (times := datetime_cells(values)) is not None:
+            return times, marks
         if values is None:
             values = []
             for at, plain in enumerate(plains):

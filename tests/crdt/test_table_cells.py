@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 
 from gossamer import register_type
 from gossamer.crdt import Document, InvalidValue, Range
-from gossamer.crdt.tables.cells import cell_of, is_exact
+from gossamer.crdt.tables.cells import cell_of, datetime_cells, is_exact
 from gossamer.crdt.tables.model import model_of
 from gossamer.crdt.tables.rows import Rows
 from tests.crdt.test_table_merges import some
@@ -30,7 +30,8 @@ numbers = (
     | st.builds(lambda digits: Decimal(f"-1.00000000000000000000{digits}"), st.integers(0, 200))
 )  # fmt: skip
 texts = st.text(st.sampled_from("\0 5.aBé\uffff\U0001f600"))
-zones = st.sampled_from([UTC, timezone(timedelta(hours=-7)), timezone(timedelta(minutes=330))])
+WEST = timezone(timedelta(hours=-7))
+zones = st.sampled_from([UTC, WEST, timezone(timedelta(minutes=330))])
 long_durations = st.integers(0, 3).map(lambda microseconds: timedelta(10**8, 0, microseconds))
 KINDS = [
     (st.integers() | st.sampled_from([edge for edge in EDGES if type(edge) is int]), "INTEGER"),
@@ -53,6 +54,13 @@ def test_sqlite_compares_exact_cells_as_python_compares_the_values(kind, affinit
         for other in values:
             found = database.execute("SELECT cell < ?1, cell = ?1 FROM t ORDER BY rowid", [cell_of(other)]).fetchall()
             assert found == [(one < other, one == other) for one in values]
+
+
+@some
+@given(st.lists(st.none() | st.datetimes(timezones=st.none() | zones) | st.just(datetime.max.replace(tzinfo=WEST))))
+def test_datetimes_get_the_same_cells_together_as_alone(values):
+    cells = [*map(cell_of, values)]
+    assert datetime_cells(values) == (cells if all(map(is_exact, values, cells)) else None)
 
 
 class Status(enum.Enum):
