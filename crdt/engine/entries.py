@@ -65,8 +65,10 @@ class EntryEncoder:
         if {*map(type, slots)} == {bytes}:  # as after a load
             flags = [LIVE | flag for flag in flags_of_values(slots)]
             return zip(map(position_of, keys), keys, flags, slots, strict=True)
+        # With random ids, a few objects among many rows are the usual case.
+        of_bodies = iter(flags_of_values([slot for slot in slots if type(slot) is bytes]))
         return (
-            (position_of(key), key, _flags_of(slot), slot) if isinstance(slot, bytes) else self.encode(key, slot)
+            (position_of(key), key, LIVE | next(of_bodies), slot) if type(slot) is bytes else self.encode(key, slot)
             for key, slot in zip(keys, slots, strict=True)
         )
 
