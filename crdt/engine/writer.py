@@ -83,6 +83,7 @@ class DocumentWriter(Tree):
         self._clock: list[int] = []  # the count of applied operations, by actor number
         self._history: History | None = History() if keep_history else None
         self._transaction: Transaction | None = None  # the outermost open one
+        self._undos = 0  # how often writes were undone, after which their sequence numbers are used again
         self._digest: Digest | None = None  # a cache, from the first call of ``digest`` on
         self._searched: object = None  # identifies the state in which the last search for garbage began
         self.stale = Stale()
@@ -272,8 +273,10 @@ class DocumentWriter(Tree):
         return any(place[: len(path)] == path for place in reversed(self._transaction._paths))
 
     def version(self) -> object:
-        """Return a value that stays equal until the document changes. None inside a transaction."""
-        return (self._root, sum(self._clock)) if self._transaction is None else None
+        """Return a value that stays equal until the document changes, also inside a transaction."""
+        if self.on_access is not None:
+            self.on_access()
+        return self._root, sum(self._clock), self.upcoming, self._undos
 
     @contextmanager
     def bulk(self) -> Iterator[None]:
@@ -672,6 +675,7 @@ class Transaction:
 
     def _undo_to(self, length: int) -> None:
         """Undo the latest operations, until the undo log has this length."""
+        self._doc._undos += len(self._undo) > length
         while len(self._undo) > length:
             memento = self._undo.pop()
             store = self._undo.pop()

@@ -138,7 +138,7 @@ def check_zones(doc: DocumentWriter, key: str, model: PlainModel, plains: Mappin
     known = []
     for field in model.time_keys:
         accepted: Any = doc.stale.accepted_times.get((key, field))
-        is_current = accepted is not None and version is not None and accepted.version == version
+        is_current = accepted is not None and accepted.version == version
         for plain in plains.values():
             kind = has_zone(plain.get(field))
             if kind is not None and not (is_current and kind == accepted.has_zone):

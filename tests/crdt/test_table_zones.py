@@ -83,6 +83,22 @@ def test_a_transaction_converts_all_times_or_none():
     assert [*shifts.values()] == [Shift(AWARE_NOON)] * 3
 
 
+def test_a_time_that_was_undone_does_not_decide_the_kind():
+    doc = Document("a")
+    shifts = doc.table("t", Shift)
+    shifts["stored"] = Shift(NAIVE_NOON)
+    with pytest.raises(InvalidValue, match="time zone"), doc.transaction():
+        with pytest.raises(ZeroDivisionError), doc.transaction():
+            del shifts["stored"]
+            shifts["undone"] = Shift(AWARE_NOON)
+            reached = doc.upcoming
+            _ = 1 / 0
+        while doc.upcoming < reached:  # as many operations as were undone
+            doc.counter("visits").increment()
+        shifts["new"] = Shift(AWARE_NOON)
+    assert list(shifts) == ["stored"]
+
+
 def test_a_conversion_by_another_node_decides_the_kind():
     doc, other = Document("a"), Document("b")
     shifts = doc.table("t", Shift)
