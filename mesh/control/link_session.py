@@ -19,6 +19,7 @@ from gossamer.transport.upkeep import UpkeepCall
 FRAME_BYTES = 256 << 10
 QUEUED_BYTES_MAX = 1 << 30  # size of messages that the link has not taken; the session ends beyond it
 PING_S = 1.0
+WRITTEN_BYTES_PER_S = 32 << 10  # the slowest that a member is expected to apply a write: about 1,000 small records
 
 
 async def changed(channel: Channel) -> None:
@@ -84,11 +85,16 @@ class LinkSession(Session):
     def _ping(self) -> None:
         """Ping the peer. Silence is counted in timer ticks, so a process that was paused does not blame its peer."""
         self._silent += 1
-        if self._silent > self._silent_max:
+        if self._silent > self._silent_max and self._silent > self._silent_max + self._busy_s() / PING_S:
             self.close()
             return
         self.link.try_send(Lane.CONTROL, b"\0")
         self._timer = asyncio.get_running_loop().call_later(PING_S, UpkeepCall(self._ping))
+
+    def _busy_s(self) -> float:
+        """Return for how long the open writes may keep the member from pinging. Closing would lose their outcome."""
+        sizes = (channel.request_bytes for channel in self.channels.values() if channel.blocks_node)
+        return sum(sizes) / WRITTEN_BYTES_PER_S
 
     def _on_part(self) -> None:
         self._silent = 0  # on a slow network, the pings wait behind a large frame

@@ -53,6 +53,8 @@ class Channel:
         self.session = session
         self.number = number
         self.result: Any = None
+        self.request_bytes = 0
+        self.blocks_node = False  # the client expects that the node does nothing else while it handles the request
         # Called when the client has given up, or the session has ended. The code that serves the channel sets it.
         self.on_cancel: Callable[[], object] = lambda: None
         self.on_change: Callable[[], object] = lambda: None  # the one task that waits sets it, to be woken
@@ -163,6 +165,7 @@ class Session(ABC):
         self._opened += 1
         self.send(self._opened, Kind.REQUEST, request)
         channel = self.channels[self._opened] = Channel(self, self._opened)
+        channel.request_bytes = len(request)
         if not self.is_open:
             channel.fail(Lost(was_sent=False))
         return channel

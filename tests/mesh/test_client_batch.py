@@ -12,8 +12,11 @@ from gossamer.crdt import Document
 from gossamer.crdt.core.errors import ChangeTooLarge
 from gossamer.mesh.control import requests
 from gossamer.mesh.control.client import transaction
+from gossamer.mesh.control.client.failover import SILENT_S
 from gossamer.mesh.control.session import Channel
+from gossamer.mesh.control.table_requests import WriteBatch
 from gossamer.sim import World
+from tests import inside
 from tests.crdt.models import FIELDS, LIBRARIES, model_with
 from tests.crdt.test_table_forms import Stay
 from tests.mesh.test_client import connect
@@ -119,6 +122,7 @@ def test_a_batch_that_fails_writes_nothing(world, monkeypatch):
     client, products = shop.host.node, shop.products
     stranger = connect(world, shop.members[0]).node.table("products", Product)
     monkeypatch.setattr(transaction, "WRITES_MAX", 30)
+    monkeypatch.setattr(transaction, "LARGE_CHANGE_BYTES_MAX", 1 << 20)
 
     def many(count, title):
         return lambda batch: [batch.put(products, str(number), Product(title)) for number in range(count)]
@@ -138,6 +142,59 @@ def test_a_batch_that_fails_writes_nothing(world, monkeypatch):
         with pytest.raises(kind, match=text or None):
             write(shop, lambda batch: batch.put(products, "x", TEA), failure)
         assert shop.run(products.select()) == {}
+
+
+LARGE = {str(number): Product(f"{number:>5}" * 20_000) for number in range(15)}  # 1.5 MB
+
+
+async def store_large(shop, block):
+    if block == "batch":
+        async with shop.host.node.batch() as batch:
+            for id, product in LARGE.items():
+                batch.put(shop.products, id, product)
+    else:
+        async with shop.host.node.transaction():
+            await shop.products.update(LARGE)
+
+
+@pytest.mark.parametrize("block", ["batch", "transaction"])
+def test_a_block_may_be_larger_than_one_message_of_a_link(world, block):
+    shop = Shop(world, members=2)
+    shop.run(store_large(shop, block))
+    products = shop.members[1].node.table("products", Product)
+    counts = set()
+    world.run_until(lambda: counts.add(len(products)) or len(products))
+    assert counts <= {0, len(LARGE)} and dict(products) == LARGE
+
+
+@pytest.mark.parametrize("block", ["batch", "transaction"])
+def test_a_block_beyond_the_limit_is_refused_before_it_is_sent(world, monkeypatch, block):
+    shop = Shop(world)
+    monkeypatch.setattr(transaction, "LARGE_CHANGE_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr(WriteBatch, "write", lambda *_: pytest.fail("the member has received it"))
+    with pytest.raises(ChangeTooLarge, match=f"limit of {1 << 20}; split"):
+        shop.run(store_large(shop, block))
+
+
+def test_a_client_waits_for_a_member_that_is_busy_with_its_large_batch(world, monkeypatch):
+    shop = Shop(world)
+    write_batch = WriteBatch.write
+
+    def slowly(*arguments):
+        shop.members[0].pause(4 * SILENT_S)
+        return write_batch(*arguments)
+
+    monkeypatch.setattr(WriteBatch, "write", slowly)
+    began = world.now
+    shop.run(store_large(shop, "batch"))
+    assert world.now - began >= 4 * SILENT_S and shop.run(shop.products.select()) == LARGE
+
+
+def test_a_large_batch_is_refused_with_the_reason_by_a_member_of_the_previous_release(world):
+    shop = Shop(world)
+    inside.replica(shop.members[0].node.space()).doc.allows_large_changes = False
+    with pytest.raises(ChangeTooLarge, match=r"may still run gossamer 0\.8"):
+        shop.run(store_large(shop, "batch"))
 
 
 def test_a_cancelled_block_writes_nothing_and_an_ended_batch_takes_no_write(world):

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+import msgspec
 from msgspec.structs import replace
 
-from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.core.errors import ChangeTooLarge, InvalidValue
 from gossamer.crdt.core.root_errors import TryAgain
 from gossamer.crdt.core.value import Value
+from gossamer.crdt.engine.change import CHANGE_BYTES_MAX, LARGE_CHANGE_BYTES_MAX
 from gossamer.crdt.tables.edits import is_same
 from gossamer.crdt.tables.expiry import timed_id
 from gossamer.crdt.tables.lost_updates import edit_refusal, overlaps
@@ -22,13 +25,22 @@ from gossamer.mesh.control.client.connection import Connection
 from gossamer.mesh.control.client.held_turn import HeldTurn
 from gossamer.mesh.control.client.table_memory import TableMemory
 from gossamer.mesh.control.table_requests import BatchDelete, BatchPut, BatchWithTrash, Target, WriteBatch
-from gossamer.mesh.control.turn_requests import TURN_LOST, BatchEdit, BlockWrite, CommitTurn, Digests, Turn, digest_of
+from gossamer.mesh.control.turn_requests import (
+    TURN_LOST,
+    BatchEdit,
+    BatchRevert,
+    BlockWrite,
+    CommitTurn,
+    Digests,
+    Turn,
+    digest_of,
+)
 from gossamer.transport.errors import Misuse
 
 if TYPE_CHECKING:
     from gossamer.mesh.control.client.table import ClientTable
 
-WRITES_MAX = 10_000  # the member does nothing else meanwhile, and finds a change too large only at its end
+WRITES_MAX = 1_000_000  # each is kept in memory until the commit, and the member does nothing else during that
 READS_MAX = 100_000  # records whose digests are kept. Beyond it, any write of a hosting node fails the commit
 ID_SUFFIX_BYTES = 4
 
@@ -203,6 +215,7 @@ class Transaction:
         if not self.steps:
             return
         targets, writes = self._numbered()
+        _require_fit(writes)
         first, *others = targets
         request: Callable[..., WriteBatch]
         if self.turn is not None:
@@ -213,7 +226,13 @@ class Transaction:
             request = BatchWithTrash if any(target.has_trash for target in targets) else WriteBatch
         action = "edit" if all(isinstance(write, BatchEdit) for write in writes) else "batch"
         fields: dict[str, Any] = {"others": others, "writes": writes}
-        failed = await self.steps[0].table._write(action, partial(request, **fields), views=first.views)
+        try:
+            failed = await self.steps[0].table._write(action, partial(request, **fields), views=first.views)
+        except ChangeTooLarge as error:
+            if error.size_max != CHANGE_BYTES_MAX:
+                raise
+            # Only the release 0.8 causes this limit. If the member itself runs it, its error lacks that reason.
+            raise ChangeTooLarge(error.size, error.size_max, has_older_member=True) from None
         if failed is not None:
             step = self.steps[failed]
             raise _missing(step.table, step.write.id)
@@ -233,6 +252,18 @@ class Transaction:
                 views |= table._views_of({id: step.before})
             writes.append(replace(step.write, table=number))
         return [table._target(views) for table, views in tables], writes
+
+
+def _require_fit(writes: Sequence[BlockWrite]) -> None:
+    """Raise ``ChangeTooLarge`` if the new records exceed the limit. Only the member knows the size of their change."""
+    encode = msgspec.msgpack.Encoder().encode
+    size = 0
+    for write in writes:
+        record = write.before if isinstance(write, BatchRevert) else getattr(write, "record", None)
+        with suppress(OverflowError, TypeError, RecursionError):  # sending it raises the proper error
+            size += len(write.id) + len(encode(record))
+    if size > LARGE_CHANGE_BYTES_MAX:
+        raise ChangeTooLarge(size, LARGE_CHANGE_BYTES_MAX)
 
 
 def _ids_by_table(writes: Iterable[TableWrite]) -> dict[ClientTable[Any], dict[str, None]]:
