@@ -108,3 +108,19 @@ def test_a_transaction_that_spends_earlier_rights_is_left_out_with_the_edits_of_
     assert left_out == 2
     assert before.value["seats"] == 7
     assert before.value["log"][0] == "first" and sorted(before.value["log"][1:]) == ["between", "last"]
+
+
+def test_the_padding_of_a_large_change_is_divided_into_changes_that_fit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("gossamer.crdt.engine.rebase.PADDING_MAX", 4)
+    old = Document("old")
+    with old.transaction():
+        for number in range(10):
+            old.register(f"r{number}").set(number)
+    (change,) = old.changes_since({})
+    rebase = Rebase(Document("before"), "new", {"old": 0})
+    rebase.skip(change)
+    padding = rebase.pad(change)
+    assert [part.count for part in padding] == [4, 4, 2]
+    reader = Document("reader")
+    reader.apply([Change.decode(part.encode()) for part in padding])
+    assert dict(reader.clock) == {"new": 10} and reader.value == {}
