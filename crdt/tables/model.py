@@ -105,7 +105,8 @@ class Model:
         self._needs_copy = not root.is_native or any(form.kind not in _TYPED_KINDS for form in converter.forms)
         # After an error in a batch, each record is converted again. That must not repeat code of the program.
         self._reads_batches = not (self._needs_copy or self._needs_fitting or any(map(_has_code, converter.forms)))
-        self._checks_batches = self._reads_batches and all(map(_has_only_scalars, self.forms.values()))
+        parts = [part for form in self.forms.values() for part in form.below()]
+        self._checks_batches = self._reads_batches and all(map(_is_stored_as_dumped, parts))
         self._defaults = UnstableDefaults(converter, self.converted) if converter.has_factories else None
         self.is_decodable = self._reads_batches and self._defaults is None  # straight from MessagePack, by msgspec
 
@@ -354,13 +355,24 @@ def _oversized(error: Oversized, former_bytes: int) -> Oversized:
     return of_write
 
 
-def _has_only_scalars(form: Form) -> bool:
-    """Whether it is a scalar, or a list or set of scalars. Each may be optional."""
-    form = without_none(form)
-    if form.kind == "list" and form.cls is not tuple:
-        form = without_none(form.parts[0])
-    if form.kind == "choice":
-        return all(type(choice.value if isinstance(choice, Enum) else choice) in SCALARS for choice in form.choices)
+def _is_stored_as_dumped(form: Form) -> bool:
+    """Whether ``unchecked_plain`` returns the stored form, provided that it does so for the parts of ``form``.
+
+    Otherwise it may have tuples or keys that are no texts, or lack the fields that have their defaults.
+    """
+    match form.kind:
+        case "choice":
+            choices = (choice.value if isinstance(choice, Enum) else choice for choice in form.choices)
+            return SCALARS.issuperset(map(type, choices))
+        case "union":
+            return without_none(form) is not form
+        case "list":
+            return form.cls is not tuple
+        case "dict":
+            return form.parts[0].kind == "leaf" and form.parts[0].cls is str
+        case "structure":
+            is_struct = issubclass(form.cls, msgspec.Struct)
+            return is_dataclass(form.cls) or (is_struct and not form.is_positional and not form.config("omit_defaults"))
     return form.kind == "leaf"
 
 
