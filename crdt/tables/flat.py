@@ -1,7 +1,8 @@
 """The fast path for bulk reads and inserts of flat records, whose fields are registers or lists of values.
 
-In a paged table such a record is a row (``core.rows``), for which no object is made. The results and the operations are
-those of ``reading`` and ``writing``, which handle all other records.
+In a paged table such a record is a row (``core.rows``), for which no object is made. Nested records are read through
+``entry_values``, and inserted by ``creating``. The results and the operations are those of ``reading`` and ``writing``,
+which handle all other records.
 """
 
 from __future__ import annotations
@@ -31,7 +32,16 @@ from gossamer.crdt.core.value import Value, are_plain, unpack
 from gossamer.crdt.engine.creations import NO_PARTS, RECORDS_MAX, Creations, PackedCreations
 from gossamer.crdt.engine.paging import page_if_large
 from gossamer.crdt.engine.writer import NAMES_UNCHECKED, DocumentWriter
-from gossamer.crdt.tables.reading import ABSENT, SHAPES_CACHED, StoredRecord, created_parts, maps_of
+from gossamer.crdt.tables.entry_values import has_only_item_marks, nested_fields
+from gossamer.crdt.tables.reading import (
+    ABSENT,
+    SHAPES_CACHED,
+    Parts,
+    StoredRecord,
+    add_empty_parts,
+    created_parts,
+    maps_of,
+)
 from gossamer.crdt.tables.shape import REGISTER, Shape
 from gossamer.crdt.types.map import MapStore
 from gossamer.crdt.types.register import RegisterStore
@@ -53,9 +63,11 @@ def plain_record(doc: DocumentWriter, key: str, id: str) -> Value:
     marks = doc._root.children.get(TABLE_MARKS + key)
     if type(table) is MapStore and type(marks) is MapStore:
         mark = _only_mark(marks, id)
-        fields = None if mark is None or mark == PACKED_NONE else _fields(table.children, id)
-        if fields and (mark == NO_PARTS or _add_empty_lists(fields, mark)):
-            return fields
+        if mark is not None and mark != PACKED_NONE:
+            body = _encoded(table.children, id)
+            registers = _registers(table.children.get(id)) if body is None else row_values([body])[0]
+            if fields := _whole(doc, key, registers, body, mark):
+                return fields
     return StoredRecord(doc, key, id).value
 
 
@@ -65,23 +77,21 @@ def plain_records(doc: DocumentWriter, key: str, ids: Sequence[str]) -> list[Val
     if paged is None:
         return [plain_record(doc, key, id) for id in ids]
     table, marks = paged
-    parts = doc.find((TABLE_MARKS + key, PARTS), MapStore)
-    edited = () if parts is None else parts.present(ids)
+    edited = _edited(doc.find((TABLE_MARKS + key, PARTS), MapStore), ids)
     usual = marks.flagged(ids, EMPTY)
     others = [*filterfalse(usual.__contains__, ids)]
-    values = row_values(table.all_encoded(ids))
+    bodies = table.all_encoded(ids)
+    values = row_values(bodies)
     if not others and not edited and all(values):
         return values
     unusual = dict(zip(others, single_values(marks.all_encoded(others)), strict=True))
     deleted = [id for id, mark in unusual.items() if mark == PACKED_NONE]
     gone = {*deleted} - table.present(deleted)  # the others have remnants, or a value that a plain map has written
-    rows = zip(ids, values, map(unusual.get, ids, repeat(NO_PARTS)), strict=False)
-    return [
-        fields
-        if fields and id not in edited and (mark == NO_PARTS or _add_empty_lists(fields, mark))
-        else (ABSENT if id in gone else plain_record(doc, key, id))
-        for id, fields, mark in rows
-    ]
+    plains = []
+    for id, fields, body, mark in zip(ids, values, bodies, map(unusual.get, ids, repeat(NO_PARTS)), strict=False):
+        whole = None if id in edited else _whole(doc, key, fields, body, mark)
+        plains.append(whole or (ABSENT if id in gone else plain_record(doc, key, id)))
+    return plains
 
 
 def stored_ids(doc: DocumentWriter, key: str, start: bytes, end: bytes) -> Iterator[str]:
@@ -111,7 +121,7 @@ def _only_mark(marks: MapStore, id: str) -> bytes | None:
     """Return the packed mark of a record, if that has one write, and no edit has added or removed a part."""
     records: Any = marks.children.get(RECORDS)
     parts: Any = marks.children.get(PARTS)
-    if type(records) is not MapStore or (parts is not None and (type(parts) is not MapStore or id in parts.children)):
+    if type(records) is not MapStore or (parts is not None and (type(parts) is not MapStore or _edited(parts, [id]))):
         return None
     body = _encoded(records.children, id)
     if body is not None:
@@ -124,13 +134,20 @@ def _only_mark(marks: MapStore, id: str) -> bytes | None:
     return raw
 
 
-def _fields(records: Any, id: str) -> dict[str, Value] | None:
+def _edited(parts: MapStore | None, ids: Sequence[str]) -> set[str]:
+    """Return the ids for which ``parts``, that section of the marks, may list other parts than the creation does."""
+    present = set() if parts is None else parts.present(ids)
+    if parts is None or parts.paged is None or not present:
+        return present
+    listed = [*present]
+    return {
+        id for id, body in zip(listed, parts.paged.all_encoded(listed), strict=True) if not has_only_item_marks(body)
+    }
+
+
+def _registers(record: Any) -> dict[str, Value] | None:
     """Return the fields, sorted by name. The result is None or empty unless each has one ordinary write."""
-    body = _encoded(records, id)
-    if body is not None:
-        return row_values([body])[0]
     fields = {}
-    record = records.get(id)
     for field, slot in sorted(record.children.items()) if type(record) is MapStore else ():
         if type(slot) is not RegisterStore or slot.more or slot.last is None:
             return None
@@ -145,19 +162,32 @@ def _encoded(children: Any, id: str) -> bytes | None:
     return children.encoded(id) if type(children) is Paged else None
 
 
-def _add_empty_lists(fields: dict[str, Value], mark: bytes | None) -> bool:
-    """Add the lists that only the mark has. Returns False unless all parts of the record are its own lists."""
-    lists = None if mark is None or mark == PACKED_NONE else _lists_of(mark)
-    for field in lists or ():
-        fields.setdefault(field, [])
-    return lists is not None
+def _whole(
+    doc: DocumentWriter, key: str, fields: dict[str, Value] | None, body: bytes | None, mark: bytes | None
+) -> dict[str, Value] | None:
+    """Return a record that has the parts of its ``mark``. None or an empty result means that ``reading`` must read it.
+
+    It is made of ``fields``, if the caller could read them as a row or as registers, and otherwise of its ``body``.
+    """
+    if fields and mark == NO_PARTS:
+        return fields
+    parts = None if mark is None or mark == PACKED_NONE else _parts_of(mark)
+    if parts is None:
+        return None
+    if not fields and body is not None:
+        has_defaults = DEFAULT_MARKS in doc._root.children or key in doc.stale.item_defaults
+        fields = nested_fields(body, parts, has_defaults)
+    if fields:
+        add_empty_parts(fields, parts.items())
+    return fields
 
 
 @lru_cache(SHAPES_CACHED)
-def _lists_of(mark: bytes) -> list[str] | None:
-    parts = created_parts(mark)
-    lists = sorted({part.path[0] for part in parts if part.kind == "list" and len(part.path) == 1})
-    return lists if len(lists) == len(parts) else None
+def _parts_of(mark: bytes) -> Parts | None:
+    """Return the parts of a creation, sorted by path, or None if the mark lists one twice or as removed."""
+    listed = created_parts(mark)
+    parts: Parts = dict(sorted({part.path: part.kind for part in listed if part.kind is not None}.items()))
+    return parts if len(parts) == len(listed) else None
 
 
 # -- creating ----------------------------------------------------------------------------------------------------------
@@ -189,7 +219,7 @@ def create_rows(
     """
     if not shape.is_flat or not may_bypass(doc) or is_reserved(key):
         return 0
-    ids = _unused(doc, key, ids[:RECORDS_MAX])
+    ids = unused(doc, key, ids[:RECORDS_MAX])
     lists = _list_indices(shape, plains[0]) if ids else None
     if lists is None:
         return 0
@@ -253,7 +283,7 @@ def _sizes(rows: list[tuple[Value, ...]]) -> list[int]:
         return []
 
 
-def _unused(doc: DocumentWriter, key: str, ids: list[str]) -> list[str]:
+def unused(doc: DocumentWriter, key: str, ids: list[str]) -> list[str]:
     """Return the first ids, as long as they are short and unused. ``writing`` removes what an id has left."""
     if max(map(len, ids)) > SHORT_KEY:
         ids = [*takewhile(lambda id: len(id) <= SHORT_KEY, ids)]

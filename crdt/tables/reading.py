@@ -284,14 +284,18 @@ class StoredRecord:
         return mark is None or actors.isdisjoint(_actors_at_expanded_stamp(mark))
 
     def _with_empty_parts(self, fields: dict[str, Value]) -> dict[str, Value]:
-        """Add an empty value for each part that the marks list and ``fields`` lacks. Empty objects are invisible."""
-        for path, kind in sorted(self.parts.items()):
-            parent: Any = fields
-            for key in path[:-1]:
-                parent = parent.get(key) if type(parent) is dict else None
-            if path and kind is not None and type(parent) is dict and path[-1] not in parent:
-                parent[path[-1]] = type(EMPTY[kind])()
+        add_empty_parts(fields, sorted(self.parts.items()))
         return fields
+
+
+def add_empty_parts(fields: dict[str, Value], parts: Iterable[tuple[Keys, str | None]]) -> None:
+    """Add an empty value for each of the sorted ``parts`` that ``fields`` lacks. Empty objects are invisible."""
+    for path, kind in parts:
+        parent: Any = fields
+        for key in path[:-1]:
+            parent = parent.get(key) if type(parent) is dict else None
+        if path and kind is not None and type(parent) is dict and path[-1] not in parent:
+            parent[path[-1]] = type(EMPTY[kind])()
 
 
 def _actors_at_expanded_stamp(store: RegisterStore) -> set[int]:
