@@ -49,7 +49,7 @@ FEW_KEYS = 8  # up to this many keys of one block are looked up one by one
 SORTED_KEYS = 4096  # the most keys that one call sorts, since it blocks all other threads
 END = b"\xff"  # a position after all keys
 
-Layer: TypeAlias = "dict[str, Slot | bytes | None]"  # bytes: the body of a row or a register. None: the key was deleted
+Layer: TypeAlias = "dict[str, Slot | bytes | None]"  # bytes: a body that is not notable. None: the key was deleted
 
 _UNKNOWN: Any = object()  # a layer has no entry for the key, so the next layer decides
 
@@ -309,7 +309,7 @@ class Paged(MutableMapping[str, Slot]):
 
     def notable_keys(self) -> Iterator[str]:
         """Yield the keys that may have a tombstone, a conflict or a bounded counter, in the order of positions."""
-        # Entries that are still encoded are rows or single writes, which are never notable.
+        # Entries that are still encoded are new records or single writes, which are never notable.
         layers = (self.written, self.frozen)
         changed = [key for layer in layers for key, slot in layer.items() if not isinstance(slot, bytes)]
         return self._merged(self.stored_keys(flag=NOTABLE), in_steps(changed, position_of), position_of)

@@ -62,12 +62,17 @@ class RowField(NamedTuple):
         """Return its type, and its content as in a snapshot."""
         if isinstance(self.packed, bytes):
             return "register", ((self.rank, self.seq, self.stamp, self.packed),)
-        return "list", _frozen_list(self.rank, self.seq, self.packed)
+        return "list", frozen_list(self.rank, self.seq, self.packed)
 
 
-def _frozen_list(rank: int, seq: int, elements: list[bytes]) -> list[Any]:
-    """The columns (``sequence.columns``) of a list with one insertion."""
-    return [[[rank, [seq, len(elements)]]], [1], [len(elements)], [1], elements, [], []]
+def frozen_sequence(rank: int, seq: int, content: str | list[bytes]) -> list[Any]:
+    """The columns (``sequence.columns``) of a text or a list with one insertion."""
+    return [[[rank, [seq, len(content)]]], [1], [len(content)], [1], content]
+
+
+def frozen_list(rank: int, seq: int, elements: list[bytes], objects: Sequence[Any] = ()) -> list[Any]:
+    """The content of a list with one insertion and no move, as in a snapshot."""
+    return [*frozen_sequence(rank, seq, elements), (), objects]
 
 
 class Row(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
@@ -394,7 +399,7 @@ def _field(name: str, kind: str, content: Raw) -> RowField:
     if kind == "list":
         ((rank, (seq, _)),), _, _, _, elements, _, _ = _decode_list(content)
         has_objects = any(element.startswith(_OBJECT) for element in elements)
-        if not has_objects and _encode(_frozen_list(rank, seq, elements)) == bytes(content):
+        if not has_objects and _encode(frozen_list(rank, seq, elements)) == bytes(content):
             return RowField(name, rank, seq, 0, elements)
     raise InvalidBytes("malformed block: row contains an unsupported object")
 

@@ -38,6 +38,8 @@ unpack = _decode  # only for bytes that come from ``pack`` or have passed ``chec
 
 def pack(value: Value) -> bytes:
     """Return the canonical bytes of ``value``. Raises ``InvalidValue`` if it is not a plain value, or too large."""
+    if type(value) is str and len(value) < VALUE_BYTES_MAX // 2 and value.isascii():  # the most common value
+        return pack_unchecked(value)
     if _check(value, DEPTH_MAX, VALUE_BYTES_MAX) < 0:
         count_bytes(value, VALUE_BYTES_MAX)  # raises, and names the place
     raw = _encoded(value)

@@ -130,7 +130,7 @@ class EntryEncoder:
 
 
 def _flags_of(body: bytes) -> int:
-    """The flags of a row, or of a register with one write."""
+    """The flags of a row, of a new record, or of a register with one write."""
     return LIVE | flag_of_value(body)
 
 

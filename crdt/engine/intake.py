@@ -22,6 +22,7 @@ from gossamer.crdt.engine.buffer import CausalBuffer
 from gossamer.crdt.engine.change import NO_NEEDS, Change
 from gossamer.crdt.engine.creations import Creations
 from gossamer.crdt.engine.events import Event, Events, events_at, touched
+from gossamer.crdt.engine.new_entries import created_in, received_entries
 from gossamer.crdt.engine.paging import page_if_large
 from gossamer.crdt.engine.parts import Parts, parts_of
 from gossamer.crdt.engine.writer import DocumentWriter
@@ -147,6 +148,8 @@ class Intake(DocumentWriter):
         causes: list[Mapping[str, int]] = []
         for change in batch:
             if change.seq != upcoming or change.actor != author or type(change.what.ops) in (Creations, Parts):
+                return self._apply_each(batch, events, admitted)
+            if len(change.what.ops) > 1 and self._may_create_entries(change.what.ops):
                 return self._apply_each(batch, events, admitted)
             if change.needs is not NO_NEEDS:
                 if self._missing(change) is not None:
@@ -321,7 +324,7 @@ class Intake(DocumentWriter):
         if change.is_packed:
             self._perform_parts(ops, dot, refs, stamp)
         else:
-            self._perform_each(ops, dot, refs, stamp)
+            self._perform_received(ops, dot, refs, stamp)
         self._clock[index] += change.count
         self._note_stale((change,))
         if self._digest is not None:
@@ -341,12 +344,18 @@ class Intake(DocumentWriter):
         if out is not None:
             out.append(change)
 
-    def _perform_each(self, ops: Sequence[Op], dot: Dot, refs: Sequence[int], stamp: int) -> None:
+    def _perform_received(self, ops: Sequence[Op], dot: Dot, refs: Sequence[int], stamp: int) -> None:
+        """Perform ordinary operations. If they only create records of a large table, those are stored at once."""
         if self.has_paged_maps or self.before_write is not None:
             self._prepare(ops)
-        for op in ops:
-            self._perform(op, dot, refs, stamp)
-            dot += ONE
+        entries = received_entries(self, ops, dot, stamp) if self._may_create_entries(ops) else None
+        if entries is None:
+            self._perform_all(ops, dot, refs, stamp)
+        else:
+            entries.store(self)
+
+    def _may_create_entries(self, ops: Sequence[Op]) -> bool:
+        return (self.has_paged_maps or self.may_pack) and created_in(ops) is not None
 
     def _perform_parts(self, ops: Sequence[Op], dot: Dot, refs: Sequence[int], stamp: int) -> None:
         """Perform a packed change. Its creations under unused ids are stored at once."""
@@ -356,7 +365,7 @@ class Intake(DocumentWriter):
                 page_if_large(self, part.packed.table, len(part.packed.ids))
                 part.perform(self._root, dot, stamp)
             else:
-                self._perform_each(part, dot, refs, stamp)  # it pins the rows that earlier parts have added
+                self._perform_received(part, dot, refs, stamp)  # it pins the rows that earlier parts have added
             dot += len(part) * ONE
 
     def _prepare_parts(self, ops: Sequence[Op]) -> list[bool]:

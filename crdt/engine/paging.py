@@ -147,10 +147,23 @@ def attach(doc: DocumentWriter, maps: Maps) -> None:
         doc.has_paged_maps = True
 
 
+def becomes_large(doc: DocumentWriter, key: str, added: int) -> bool:
+    """Whether a table is paged, or will be with ``added`` further records."""
+    table = doc._root.child(key, MapStore)
+    if table is None:
+        return added >= PAGED_MIN
+    return table.paged is not None or len(table.children) + added >= PAGED_MIN
+
+
+def paged_map(doc: DocumentWriter, path: MapPath) -> Paged:
+    """Return the entries of a pageable map, which is created and paged if necessary."""
+    return _page(doc, doc.holders(path)[-1].open(path[-1], MapStore))
+
+
 def page_if_large(doc: DocumentWriter, key: str, added: int) -> None:
     """Page a table that ``added`` records will make large, so that they and the next ones become rows at once."""
     table = doc._root.child(key, MapStore)
-    if table is None or table.paged is not None or len(table.children) + added < PAGED_MIN:
+    if table is None or table.paged is not None or not becomes_large(doc, key, added):
         return
     for store in (table, find(doc._root, (TABLE_MARKS + key, RECORDS), MapStore)):
         if store is not None:

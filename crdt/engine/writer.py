@@ -58,8 +58,8 @@ class DocumentWriter(Tree):
     Internal: ``bundle_causes``, ``write``, ``seen``, ``refer``, ``upcoming``, ``together``, ``spelled``,
     ``require_open``, ``forgets``, ``check_op``, ``weakly``, ``bulk``, ``stale``, ``reconcile``, ``version``,
     ``write_weakly``, ``has_emptied``, ``conflicts_below``, ``pager``, ``has_paged_maps``, ``before_write``,
-    ``deleting``, ``is_deleting``, ``may_pack``, ``begin_change``, ``create_records``, ``has_older_replicas``,
-    ``has_removed_own_rows``, ``allows_large_changes``.
+    ``deleting``, ``is_deleting``, ``may_pack``, ``begin_change``, ``create_records``, ``end_creation``,
+    ``has_older_replicas``, ``has_removed_own_rows``, ``allows_large_changes``.
     """
 
     def __init__(
@@ -212,13 +212,17 @@ class DocumentWriter(Tree):
         ids = creations.packed.ids
         seq, stamp = self.begin_change(key, ids)
         creations.perform(self._root, seq << INDEX_BITS | self.index, stamp)
+        self.end_creation(key, ids, creations, seq, stamp)
+
+    def end_creation(self, key: str, ids: Sequence[str], ops: Creations | list[Op], seq: int, stamp: int) -> None:
+        """After ``begin_change``: commit operations that have created records, or add them to the open transaction."""
         if self._transaction is None:
-            self._commit(self._change(creations if self.may_pack else [*creations], seq, stamp))
+            self._commit(self._change(ops if self.may_pack else [*ops], seq, stamp))
             return
         marks = self._root.child(TABLE_MARKS + key, MapStore)
         maps = (self._root.child(key, MapStore), marks.child(RECORDS, MapStore), marks.child(PARTS, MapStore))
         absent = [None] * len(ids)
-        self._transaction.note_entries(key, ids, creations, [(store, absent) for store in maps if store is not None])
+        self._transaction.note_entries(key, ids, ops, [(store, absent) for store in maps if store is not None])
 
     def _announce(self, key: str, ids: Iterable[str]) -> None:
         for id in ids:
@@ -430,6 +434,12 @@ class DocumentWriter(Tree):
         store = self._find_or_create(path, op.store)
         if op.perform(store, dot, refs, stamp):
             self.settle(as_keys(path), True)
+
+    def _perform_all(self, ops: Iterable[Op], dot: Dot, refs: Sequence[int], stamp: int) -> None:
+        """Like ``_perform`` for each. ``dot`` is that of the first."""
+        for op in ops:
+            self._perform(op, dot, refs, stamp)
+            dot += ONE
 
     def _perform_in_list(self, op: Op, dot: Dot, refs: Sequence[int], stamp: int) -> None:
         """Like ``_perform``, for a path through an element of a list."""

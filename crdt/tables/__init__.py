@@ -10,5 +10,6 @@
 - ``statement`` runs SQL over that, with the columns of ``sql_tables``, and ``sql_results`` converts its rows.
 - ``reading``, ``writing`` and ``edits`` connect plain values with the document. ``versions`` prepares a save or a
   revert, and ``authors`` finds who wrote a field.
+- ``flat``, ``creating``, ``entry_values`` and ``row_deletes`` do the same for whole records, without building objects.
 - ``rows`` joins these into a table of plain values. Programs use ``table``, and get a ``change`` from it.
 """

@@ -150,7 +150,7 @@ class ItemMarks:
         """Give each item these fields, or no mark. With an item, ``wanted`` has all others of its insertion."""
         insertions: dict[str, list[Name]] = {}
         for name in wanted:
-            insertions.setdefault(_insertion_key(name), []).append(name)
+            insertions.setdefault(insertion_key(name), []).append(name)
         for shared_key, names in insertions.items():
             if all(self.fields(path, name) == wanted[name] for name in names):
                 continue
@@ -169,7 +169,7 @@ class ItemMarks:
             self.forget_item(path, name)
         unused = {name[:2] for name in removed} - {name[:2] for name in kept}
         for actor, seq in sorted(unused):
-            self._write(_insertion_key((actor, seq, 0)), None)
+            self._write(insertion_key((actor, seq, 0)), None)
 
     def forget_item(self, path: Keys, name: Name) -> None:
         """Delete the marks that an item does not share with the others of its insertion."""
@@ -235,7 +235,7 @@ class ItemMarks:
         return Route((*self._record, *path, name, *field))
 
     def _marked(self, name: Name) -> Fields | None:
-        shared = self._read(_insertion_key(name))
+        shared = self._read(insertion_key(name))
         own = self._read(_item_key(name))
         if shared is None or own is None:
             return own if shared is None else shared
@@ -252,7 +252,7 @@ class ItemMarks:
         if fields is None:
             delete(self._doc, (*self._place, key))
         else:
-            assign(self._doc, (*self._place, key), [list(field) for field in sorted(fields)])
+            assign(self._doc, (*self._place, key), mark_value(fields))
 
 
 def gain_field(doc: DocumentWriter, place: Keys, shape: Shape, shown: Value) -> None:
@@ -272,7 +272,12 @@ def _split_at_item(place: Keys) -> tuple[Keys, Name, Keys]:
     return steps[:at], steps[at], steps[at + 1 :]
 
 
-def _insertion_key(name: Name) -> str:
+def mark_value(fields: Fields) -> Value:
+    return [list(field) for field in sorted(fields)]
+
+
+def insertion_key(name: Name) -> str:
+    """The key of the mark that an item shares with the others of its insertion."""
     actor, seq, _ = name
     return key_for([actor, seq])
 

@@ -21,7 +21,9 @@ INPUT_BYTES_MAX = 16_384
 GUIDES = [
     *(f"gossamer.crdt.core.{name}" for name in ("array_parts", "path", "value")),
     *(f"gossamer.crdt.engine.{name}" for name in ("change", "json_values", "packing", "parts", "retirement")),
+    "gossamer.crdt.engine.new_entries",
     "gossamer.crdt.engine.snapshot",
+    "gossamer.crdt.tables.entry_values",
     "gossamer.crdt.sequence.columns",
     "gossamer.crdt.types.counter_rows",
     "gossamer.mesh",

@@ -1,20 +1,21 @@
-"""Rows, blocks and packed creations: refused, or equal to the ordinary objects and writes that they stand for."""
+"""Rows, blocks and creations: refused, or equal to the ordinary objects and writes that they stand for."""
 
 from __future__ import annotations
 
 import functools
 import zlib
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 
-from gossamer.crdt import Change, CrdtError, Document
-from gossamer.crdt.core.blocks import LIVE, NOTABLE, Block, converted, decode_entries, position_of
+from gossamer.crdt import Change, Counter, CrdtError, Document, Text
+from gossamer.crdt.core.blocks import LIVE, NOTABLE, Block, converted, entries_in, position_of
 from gossamer.crdt.core.marks import RECORDS, TABLE_MARKS
-from gossamer.crdt.core.rows import is_row
 from gossamer.crdt.core.value import pack
 from gossamer.crdt.engine import paging
+from gossamer.crdt.engine.entries import EntryEncoder
+from gossamer.crdt.engine.new_entries import created_in
 from gossamer.crdt.engine.paging import Checkpoint, MapPath
 from gossamer.crdt.tables.flat import plain_records
 from gossamer.crdt.tables.reading import ABSENT, StoredRecord, ids_in
@@ -44,6 +45,20 @@ def _sales(first: int, count: int) -> dict[str, Sale]:
     return {str(n): Sale("xé"[n % 2], n / 2, ["a", "b"][: n % 3], extras[n % 4]) for n in range(first, first + count)}
 
 
+@dataclass
+class Basket:
+    best: Sale
+    sales: list[Sale]
+    tags: set[str]
+    visits: Annotated[int, Counter]
+    note: Annotated[str, Text]
+
+
+def _baskets(first: int, count: int, sales_count: int) -> dict[str, Basket]:
+    sales = [*_sales(1, sales_count).values()]
+    return {str(n): Basket(Sale("x", tags=["a"]), sales, {"a", "b"}, n, "né") for n in range(first, first + count)}
+
+
 def _writer(actor: str, log: list[Change]) -> Document:
     doc = Document(actor, lambda: NOW_MS + len(log), log.append)
     doc.may_pack = True
@@ -57,6 +72,7 @@ def reached() -> tuple[Snapshot, tuple[bytes, ...]]:
     ann = _writer("ann", log)
     bob = _writer("bob", log)
     ann.table("t", Sale).update(_sales(0, 8))
+    ann.table("t", Basket).update(_baskets(8, 2, 2))
     bob.apply(list(log))
     for doc, id in ((ann, "1"), (bob, "1"), (bob, "2")):
         with doc.table("t", Sale).edit(id) as sale:
@@ -76,6 +92,9 @@ def reached() -> tuple[Snapshot, tuple[bytes, ...]]:
     assert checkpoint.unpaged is not None and maps.keys() >= {TABLE, MARKS}
 
     written = len(log)
+    # Items are named by sequence numbers, which stay right only in the first of these changes.
+    for first, count, sales_count in ((40, 2, 2), (42, 1, 0)):
+        ann.table("t", Basket).update(_baskets(first, count, sales_count))
     for first, count in ((10, 1), (11, 3), (20, 6)):
         ann.table("t", Sale).update(_sales(first, count))
     ann.table("other", Sale).update(_sales(0, 2))
@@ -85,11 +104,16 @@ def reached() -> tuple[Snapshot, tuple[bytes, ...]]:
         del sales["31"], sales["2"]
         sales.update(_sales(32, 2))
         ann.table("other", Sale).update(_sales(2, 2))
-    assert all(change.is_packed for change in log[written:])
+    assert all(map(_creates, log[written:]))
     # Each is given the first free sequence number, so that it applies without the others.
     seq = log[written].seq
     later = [_encode((1, "ann", seq, change.hlc, msgspec.Raw(change.item()))) for change in log[written:]]
     return Snapshot("main", {}, checkpoint.unpaged, maps=maps, blocks=blocks), tuple(later)
+
+
+def _creates(change: Change) -> bool:
+    """Whether a replica may store its records without building their objects."""
+    return change.is_packed or created_in(change.ops) is not None
 
 
 def _document(replaced: dict[MapPath, tuple[Block, bytes]]) -> Document:
@@ -159,19 +183,19 @@ def block(raw: bytes) -> None:
 
 
 def row(raw: bytes) -> None:
-    """The body of a record, between two honest ones."""
+    """The body of a flat record between two honest ones, and that of a nested record."""
     honest = rows()[0]
-    block(_encode((["0", "1", "2"], bytes([LIVE] * 3), [honest, raw, honest], 6)))
+    block(_encode((["0", "1", "2", "8"], bytes([LIVE] * 4), [honest, raw, honest, raw], 6)))
 
 
 def creations(raw: bytes) -> None:
-    """A packed change: the same as its operations, whether the table is in blocks or not."""
+    """A change that creates records: the same as its operations one by one, whether the table is in blocks or not."""
     try:
         change = Change.decode(raw)
     except CrdtError:
         return
     assert Change.decode(change.encode()) == change
-    if not change.is_packed:
+    if not _creates(change):
         return
     item = (change.what.deps, change.what.step, [*change.ops], change.names)
     spelled_out = Change.decode(_encode((1, change.actor, change.seq, change.hlc, item)))
@@ -190,9 +214,12 @@ def creations(raw: bytes) -> None:
     require_sound(twin)
     _require_same(paged, twin)
     _require_same(unpaged, twin)
-    written: dict[bytes, bytes] = {}
-    maps = Checkpoint(paged).encode_maps(paged.pager.read, written.__setitem__)
-    paging.check_blocks(maps, dict(paged.clock), lambda digest: written.get(digest) or paged.pager.read(digest))
+    blocks = dict(reached()[0].blocks)
+    maps = Checkpoint(paged).encode_maps(blocks.__getitem__, blocks.__setitem__)
+    paging.check_blocks(maps, dict(paged.clock), blocks.__getitem__)
+    encoder = EntryEncoder(paged.actors)
+    for entry in entries_in(paging.blocks_in(maps), blocks.__getitem__):
+        assert entry == encoder.encode(entry.key, paged.pager.decode(entry.body))
 
 
 def blocks() -> list[bytes]:
@@ -208,4 +235,6 @@ def blocks() -> list[bytes]:
 
 @functools.cache
 def rows() -> list[bytes]:
-    return [entry.body for raw in reached()[0].blocks.values() for entry in decode_entries(raw) if is_row(entry.body)]
+    """The bodies of the records. The first is a row."""
+    snapshot, _ = reached()
+    return [entry.body for entry in entries_in(snapshot.maps[TABLE], snapshot.blocks.__getitem__)]
