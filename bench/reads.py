@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from json import dumps, loads
 from pathlib import Path
 from random import Random
@@ -34,8 +35,8 @@ START = datetime(2026, 1, 1, tzinfo=UTC)
 SMALL_JOIN = "SELECT town, cents FROM orders JOIN customers ON customers._id = customer WHERE customer = ? ORDER BY 2"
 WHOLE_JOIN = "SELECT town, sum(cents) AS cents FROM orders JOIN customers ON customers._id = customer GROUP BY town"
 HOST = """import sys, gossamer
-with gossamer.Client(data=sys.argv[1], node={"discovery": False}):
-    print(flush=True)
+with gossamer.Client(data=sys.argv[1], node={"discovery": False}) as client:
+    print(client.members()[0].addresses[0], flush=True)
     sys.stdin.read()
 """
 
@@ -73,11 +74,12 @@ class Lite:
     """The orders in plain SQLite."""
 
     def __init__(self, path: Path, model: type) -> None:
-        self.database = sqlite3.connect(path)
+        self.database = sqlite3.connect(path, timeout=600)
         self._is_nested = model is Nested
         others = "status, note, address, tags" if self._is_nested else "status, note"
         self.database.executescript(f"""
             PRAGMA journal_mode = WAL;
+            PRAGMA synchronous = FULL;
             CREATE TABLE IF NOT EXISTS customers (_id TEXT PRIMARY KEY, town TEXT);
             CREATE TABLE IF NOT EXISTS orders (_id TEXT PRIMARY KEY, customer TEXT, at TEXT, cents INT, {others});
             CREATE INDEX IF NOT EXISTS by_customer ON orders (customer);
@@ -115,25 +117,37 @@ class Lite:
         return [dict(zip(names, row)) for row in cursor]  # noqa: B905 - as in gossamer
 
 
-def load(folder: Path, model: type, size: int) -> list[str]:
-    """Store the same orders on both sides. Returns their ids."""
-    rng = Random(1)
-    words = ["".join(rng.choices("etaoinshrdlu", k=rng.randint(2, 9))) for _ in range(5000)]
-    ids = [str(UUID(int=rng.getrandbits(128), version=4)) for _ in range(size)]
-    if folder.exists():
-        return ids
-    folder.mkdir()
-    customers = {f"c{number}": Customer(f"town {number % 30}") for number in range(size // 20)}
+class Orders:
+    """Makes the orders of a table with ``size`` records. They are the same in each run."""
 
-    def order(number: int) -> Any:
-        fields: dict[str, Any] = {"customer": f"c{rng.randrange(len(customers))}"}
+    def __init__(self, model: type, size: int) -> None:
+        self._model = model
+        self._size = size
+        self._rng = Random(1)
+        self._words = ["".join(self._rng.choices("etaoinshrdlu", k=self._rng.randint(2, 9))) for _ in range(5000)]
+
+    def new_id(self) -> str:
+        return str(UUID(int=self._rng.getrandbits(128), version=4))
+
+    def order(self, number: int) -> Any:
+        rng, words = self._rng, self._words
+        fields: dict[str, Any] = {"customer": f"c{rng.randrange(self._size // 20)}"}
         fields["at"] = START + timedelta(seconds=number)
-        fields |= {"cents": rng.randrange(size // 10), "status": "open"}
-        if model is Flat:
+        fields |= {"cents": rng.randrange(self._size // 10), "status": "open"}
+        if self._model is Flat:
             return Flat(**fields, note=" ".join(rng.choices(words, k=12)))
         address = Address(street=rng.choice(words), city=rng.choice(words))
         return Nested(**fields, note=" ".join(rng.choices(words, k=150)), address=address, tags=rng.sample(words, 3))
 
+
+def load(folder: Path, model: type, size: int) -> list[str]:
+    """Store the same orders on both sides. Returns their ids."""
+    source = Orders(model, size)
+    ids = [source.new_id() for _ in range(size)]
+    if folder.exists():
+        return ids
+    folder.mkdir()
+    customers = {f"c{number}": Customer(f"town {number % 30}") for number in range(size // 20)}
     lite = Lite(folder / "lite.db", model)
     with closing(lite.database), Node(data=folder / "data", discovery=False) as node:
         lite.database.executemany(
@@ -142,7 +156,7 @@ def load(folder: Path, model: type, size: int) -> list[str]:
         node.table("customers", Customer).update(customers)
         table: Any = node.table("orders", model, index=INDEXED)
         for start in range(0, size, 2000):
-            orders = {ids[number]: order(number) for number in range(start, min(start + 2000, size))}
+            orders = {ids[number]: source.order(number) for number in range(start, min(start + 2000, size))}
             table.update(orders)
             node.space().flush()
             lite.insert(orders)
@@ -157,14 +171,22 @@ def opened(place: str, data: Path) -> Iterator[tuple[Any, Callable[[], float]]]:
             yield running.enter_context(Node(data=data, discovery=False)), time.process_time
             return
         others = []
-        if place == "guest":
+        client = Client(data=data, node={"discovery": False}, timeout=600)
+        if place != "host":
             host = subprocess.Popen([sys.executable, "-c", HOST, data], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
             running.enter_context(host)
             assert host.stdout is not None
-            host.stdout.readline()
-            others.append(~host.pid << 3 | 2)  # as clock_getcpuclockid makes it
-        client = running.enter_context(Client(data=data, node={"discovery": False}, timeout=600))
-        yield client, lambda: time.process_time() + sum(map(time.clock_gettime, others))
+            address = host.stdout.readline().decode().strip()
+            others.append(host.pid)
+            if place == "join":
+                client = Client(join=address, timeout=600)
+        yield running.enter_context(client), partial(cpu_time, others)
+
+
+def cpu_time(others: Iterable[int]) -> float:
+    """Return the CPU time of this process and of those with these ids, in seconds."""
+    clocks = [~pid << 3 | 2 for pid in others]  # as clock_getcpuclockid makes them
+    return time.process_time() + sum(map(time.clock_gettime, clocks))
 
 
 def wait_until_idle(cpu: Callable[[], float]) -> None:
