@@ -13,6 +13,8 @@ from gossamer.mesh.core.metrics import EMPTY, Fill, Unit
 from gossamer.transport.base import Link
 
 if TYPE_CHECKING:
+    import asyncio
+
     from gossamer.mesh.control.client_server import ClientServer
     from gossamer.mesh.control.log_positions import LogPositions
 
@@ -79,6 +81,10 @@ class ClientsExtension(Extension):
 
             self._server = ClientServer(self._context, self._refused, lambda: self._is_leaving)
         self._server.accept(link)
+
+    def extend_session(self, key: bytes, writer: asyncio.StreamWriter) -> bool:
+        """Take over a connection to the control socket, if it belongs to a client. See ``ClientServer.extend``."""
+        return self._server is not None and self._server.extend(key, writer)
 
     async def drain(self, grace_s: float) -> None:
         self._is_leaving = True

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import msgspec
 
@@ -90,10 +90,12 @@ class Attach(ControlQuery, frozen=True, tag="attach"):
     """The first request of a client that uses only this data directory's node, which then answers it to its end.
 
     ``is_resuming``: the client has used the previous node of the directory. The answer is True, from which a client
-    of 0.8 learns that the node keeps the receipts of writes.
+    of 0.8 learns that the node keeps the receipts of writes. With ``key``, its callers may extend this session by
+    connections to the control socket.
     """
 
     is_resuming: bool = False
+    key: Annotated[bytes, msgspec.Meta(max_length=64)] | msgspec.UnsetType = msgspec.UNSET
 
     async def answer(self, node: CoreNode) -> Any:
         extension = clients_of(node)

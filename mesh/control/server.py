@@ -10,15 +10,18 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
+import msgspec
+
 from gossamer.mesh.base.pinned_path import file_identity
 from gossamer.mesh.base.waits import wait_until
 from gossamer.mesh.control.data_directories import SOCKET
 from gossamer.mesh.control.link_session import changed
+from gossamer.mesh.control.mesh_requests import clients_of
 from gossamer.mesh.control.node_requests import Leave, Process
-from gossamer.mesh.control.requests import Head
+from gossamer.mesh.control.requests import Head, decode_as
 from gossamer.mesh.control.responder import Responder
 from gossamer.mesh.control.session import Channel, Kind, Session, pack, unpack
-from gossamer.mesh.control.socket_session import CHANNEL, HELLO, LENGTH, REQUEST_BYTES_MAX, frame
+from gossamer.mesh.control.socket_session import CHANNEL, EXTEND, HELLO, LENGTH, REQUEST_BYTES_MAX, frame
 from gossamer.mesh.core.extension import RELEASE
 from gossamer.mesh.core.node import CoreNode
 from gossamer.transport.runtime.process_forks import hold
@@ -56,6 +59,7 @@ class ControlServer:
         chaos: bool = False,
         invitation: Mapping[str, Any] | None = None,
     ) -> None:
+        self._node = node
         process = Process.of(node)
         process.data = self._data = data
         process.leave = leave
@@ -141,8 +145,11 @@ class ControlServer:
         try:
             if len(self._sessions) > CLIENTS_MAX:
                 session.write({"error": "Busy", "text": f"{CLIENTS_MAX} commands are already running; try again"})
-            else:
-                await session.read(reader)
+            elif (key := await session.read(reader)) is not None:
+                if clients_of(self._node).extend_session(key, writer):
+                    session.detach()
+                    return
+                session.write({"error": "Busy", "text": "this node has no such session, or too many connections"})
             await self._discard_input(reader, writer)
         except (OSError, asyncio.IncompleteReadError):
             pass  # the command disconnected
@@ -163,6 +170,10 @@ class ControlServer:
                     pass
 
 
+class _Extend(msgspec.Struct):
+    key: bytes
+
+
 class _ServerSession(Session):
     """The node's end of a ``SocketSession``."""
 
@@ -171,16 +182,23 @@ class _ServerSession(Session):
         self._has_greeted = False
         self._writer = writer
 
-    async def read(self, reader: asyncio.StreamReader) -> None:
-        """Read messages, and stop at one that is too large."""
+    def detach(self) -> None:
+        """Leave the connection open at the end of this session."""
+        self._on_close = None
+
+    async def read(self, reader: asyncio.StreamReader) -> bytes | None:
+        """Read messages, and stop at one that is too large. If a client begins with ``EXTEND``, return its key."""
         while True:
             await self._writer.drain()  # a command that reads no answers gets no further ones
             (size,) = LENGTH.unpack(await reader.readexactly(LENGTH.size))
             if size > REQUEST_BYTES_MAX + ENVELOPE_BYTES:
                 self.write({"error": "TooLarge", "text": f"a request must be at most {REQUEST_BYTES_MAX} bytes"})
-                return
+                return None
+            raw = await reader.readexactly(size)
             try:
-                self._take(await reader.readexactly(size))
+                if not self._has_greeted and Head.of(raw).do == EXTEND:
+                    return decode_as(raw, _Extend).key
+                self._take(raw)
             except (ValueError, TypeError) as wrong:
                 self.write({"error": "Malformed", "text": str(wrong)})
 
@@ -192,7 +210,6 @@ class _ServerSession(Session):
             self._has_greeted = True
             self.write({"ok": True, "release": RELEASE})
         else:
-            Head.of(raw)  # what is not even a request is malformed
             self.write({"error": "Outdated", "text": OUTDATED})
 
     def send(self, number: int, kind: Kind, value: Any) -> None:

@@ -24,6 +24,7 @@ from gossamer.transport.system import local_socket
 REQUEST_BYTES_MAX = 5 << 20  # above the 4 MiB that the arguments of a call may have
 LENGTH = struct.Struct(">I")
 HELLO = pack({"do": "session"})
+EXTEND = "extend-session"  # in place of ``HELLO``, with the key of a client's session: see ``client/socket_pool``
 CHANNEL = 1  # a connection has one request at a time
 
 _EMBEDDED = (

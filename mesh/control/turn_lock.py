@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-import asyncio
 import hashlib
-from collections.abc import Callable
-from contextlib import ExitStack, closing
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from math import inf
 from pathlib import Path
 
 from gossamer.mesh.base.pinned_path import PinnedPath
 from gossamer.mesh.base.waits import wait_until
+from gossamer.mesh.control.caller_thread import current_loop, pause
+from gossamer.mesh.control.ticket_lock import TicketLock
 from gossamer.transport.base import StorageFault
 from gossamer.transport.directories import Directories, FileLock
 
@@ -18,42 +21,76 @@ POLL_S = 0.001  # the system has no wait for a file lock with a time limit
 
 
 class TurnLock:
-    """Excludes other processes by a file lock, and queues the tasks of its event loop, so that only one of them polls.
+    """Excludes other processes by a file lock, and queues its own users, so that only one of them polls.
 
     Without a ``directory``, or after that was removed, there is no other process to exclude.
     """
 
     def __init__(self, directories: Directories, directory: Callable[[], Path] | None, space: str) -> None:
+        self.queue = TicketLock()
         self._directories = directories
         self._directory = directory
         # A name may be too long for a file, or differ from another only in case.
         self._name = hashlib.blake2b(space.encode(errors="surrogatepass"), digest_size=16).hexdigest()
-        self._queue = asyncio.Lock()
-        self._file: FileLock | None = None  # while it is held
 
-    async def acquire(self) -> None:
-        """Wait without a limit. Raises ``StorageFault``."""
-        await self._queue.acquire()
-        try:
-            if self._directory is not None:
-                self._file = await self._lock_file(self._directory() / FOLDER)
-        except BaseException:
-            self._queue.release()
-            raise
+    def open(self, suffix: str) -> FileLock | None:
+        """Raises ``StorageFault``."""
+        if self._directory is not None:
+            with self.reporting_faults(), suppress(FileNotFoundError):
+                return self._directories.open_lock(self._directory() / f"{FOLDER}/{self._name}.{suffix}")
+        return None
 
-    async def _lock_file(self, folder: Path) -> FileLock | None:
+    @contextmanager
+    def reporting_faults(self) -> Iterator[None]:
         try:
-            # The next holder waits inside the gate, so a process that takes turns in a loop cannot overtake it.
-            with closing(self._directories.open_lock(folder / f"{self._name}.next")) as gate, ExitStack() as failed:
-                file = failed.enter_context(closing(self._directories.open_lock(folder / f"{self._name}.lock")))
-                await wait_until(gate.try_acquire, POLL_S)
-                await wait_until(file.try_acquire, POLL_S)
-                failed.pop_all()
-                return file
-        except FileNotFoundError:
-            return None
+            yield
         except OSError as refused:
-            raise StorageFault(f"the data directory {folder.parent} cannot be used: {refused}") from refused
+            assert self._directory is not None
+            raise StorageFault(f"the data directory {self._directory()} cannot be used: {refused}") from refused
+
+
+class TurnClaim:
+    """One use of ``lock``. It knows all that it may hold, so ``release`` is enough after an interruption anywhere."""
+
+    def __init__(self, lock: TurnLock) -> None:
+        self._lock = lock
+        self._ticket = lock.queue.ticket()
+        self._gate: FileLock | None = None
+        self._file: FileLock | None = None
+
+    @property
+    def is_released(self) -> bool:
+        return self._ticket.is_released
+
+    async def acquire(self, timeout_s: float | None = None) -> bool:
+        """Return False after the timeout, or if it was released meanwhile. Call ``release`` in any case.
+
+        Raises ``StorageFault``.
+        """
+        deadline = inf if timeout_s is None else current_loop().time() + timeout_s
+        if not await self._ticket.acquire(timeout_s):
+            return False
+        # The next holder waits inside the gate, so a process that takes turns in a loop cannot overtake it.
+        gate = self._gate = self._lock.open("next")
+        file = self._file = self._lock.open("lock")
+        if gate is None or file is None:
+            self._close_files()
+            return True
+
+        async def next_check() -> bool:
+            await pause(POLL_S)
+            return not self.is_released and current_loop().time() < deadline
+
+        for each in (gate, file):
+            if not await wait_until(partial(self._try, each), next_check):
+                return False
+        gate.close()
+        self._gate = None
+        return True
+
+    def _try(self, file: FileLock) -> bool:
+        with self._lock.reporting_faults():
+            return file.try_acquire()
 
     def last_number(self) -> int:
         """While it is held: return the number of the latest turn, as far as the file has kept it."""
@@ -67,13 +104,19 @@ class TurnLock:
         return number
 
     def release(self) -> None:
-        file = self._file
-        self._file = None
+        """Any thread may call this, any number of times."""
         try:
-            if file is not None:
-                file.close()
+            self._close_files()
         finally:
-            self._queue.release()
+            self._ticket.release()
+
+    def _close_files(self) -> None:
+        for file in (self._gate, self._file):
+            if file is not None:
+                with suppress(ValueError):  # another thread has just closed it
+                    file.close()
+        self._gate = None
+        self._file = None
 
 
 def pinned(directories: Directories, data: Path) -> Callable[[], Path]:

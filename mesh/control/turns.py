@@ -18,9 +18,12 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import TypeVar
 
-from gossamer.mesh.control.turn_lock import TurnLock, busy_error, pinned
+from gossamer.mesh.control.turn_lock import TurnClaim, TurnLock, busy_error, pinned
 from gossamer.transport.base import Env
+
+T = TypeVar("T")
 
 LEASE_BYTES = 16
 IMPORT_WAIT_S = 600.0  # an import that gives up may be half done, so it outwaits any transaction that makes progress
@@ -39,7 +42,7 @@ class SpaceTurn:
         self._admitted: int | bytes | None = None
         # The node's own writes share the lock. The first one takes it, and the last one releases it.
         self._writes = 0
-        self._is_shared = False
+        self._shared: TurnClaim | None = None
         self._entering = asyncio.Lock()
 
     def begin(self, number: int) -> int | None:
@@ -57,44 +60,49 @@ class SpaceTurn:
     @asynccontextmanager
     async def leased(self, timeout_s: float) -> AsyncIterator[bytes]:
         """Hold the turn for a client, and yield its lease."""
-        await self._within(timeout_s, self._take())
+        claim = await self._within(timeout_s, self._take())
         try:
             lease = self._admitted = self._env.entropy(LEASE_BYTES)
             yield lease
         finally:
             self._admitted = b""
-            self._lock.release()
+            claim.release()
 
     @asynccontextmanager
     async def for_write(self, timeout_s: float) -> AsyncIterator[None]:
         """Hold the turn for a write of this node. It does not exclude others of that kind."""
         self._writes += 1
         try:
-            if not self._is_shared:
+            if self._shared is None:
                 await self._within(timeout_s, self._share())
             yield
         finally:
             self._writes -= 1
-            if self._is_shared and not self._writes:
-                self._is_shared = False
-                self._lock.release()
+            if self._shared is not None and not self._writes:
+                claim, self._shared = self._shared, None
+                claim.release()
 
     async def _share(self) -> None:
         async with self._entering:
-            if not self._is_shared:
-                await self._take()
-                self._is_shared = True
+            if self._shared is None:
+                self._shared = await self._take()
 
-    async def _take(self) -> None:
-        await self._lock.acquire()
-        # Its last holder has ended. Neither its commit nor its announcement may count if they arrive now.
-        self._admitted = b""
-        self._number = max(self._number, self._lock.last_number())
+    async def _take(self) -> TurnClaim:
+        claim = TurnClaim(self._lock)
+        try:
+            await claim.acquire()
+            # Its last holder has ended. Neither its commit nor its announcement may count if they arrive now.
+            self._admitted = b""
+            self._number = max(self._number, claim.last_number())
+        except BaseException:
+            claim.release()
+            raise
+        return claim
 
-    async def _within(self, timeout_s: float, wait: Awaitable[None]) -> None:
+    async def _within(self, timeout_s: float, wait: Awaitable[T]) -> T:
         try:
             async with asyncio.timeout(timeout_s):
-                await wait
+                return await wait
         except TimeoutError:
             raise busy_error(self._space, timeout_s) from None
 

@@ -96,12 +96,12 @@ def call_with_task(node, accounts):
     node.space().flush()
 
 
-def check_each_step(node, accounts, work):
+def check_each_step(node, accounts, work, stride=1):
     accounts.update({"a": Account(), "other": Account()})
     work(node, accounts)  # so that no import is interrupted
     pool = ThreadPoolExecutor(1)
     for number in count():
-        was_interrupted = interrupt(lambda: work(node, accounts), at_step(number))
+        was_interrupted = interrupt(lambda: work(node, accounts), at_step(number * stride))
         pool.submit(edit, node, accounts).result(WAIT_S)
         account = accounts["a"]
         assert account.paid == account.received > number, number
@@ -122,9 +122,29 @@ def test_a_node_survives_ctrl_c_at_each_step(tmp_path, work):
         assert node.table("accounts", Account)["a"] == last
 
 
-def test_a_client_survives_ctrl_c_at_each_step_of_an_edit(tmp_path):
+def edit_in_clients_transaction(client, accounts):
+    with client.transaction():
+        edit(client, accounts)
+
+
+def write_in_a_block_that_continues(client, accounts):
+    """After Ctrl-C in a call, its block sees all of that call's writes or none, and can still write."""
+    with client.transaction():
+        old = accounts["a"]
+        try:
+            accounts.update(dict.fromkeys(["a", "other"], Account(old.paid + 1, old.received + 1)))
+        except KeyboardInterrupt:
+            seen = accounts["a"]
+            assert seen in (old, accounts["other"])
+            accounts["a"] = seen
+            raise
+
+
+@pytest.mark.parametrize("stride", [23, pytest.param(1, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("work", [edit, edit_in_clients_transaction, write_in_a_block_that_continues])
+def test_a_client_survives_ctrl_c_at_each_step(tmp_path, work, stride):
     with Client(data=tmp_path, node=LOCAL, secret="a secret for this test") as client:
-        check_each_step(client, client.table("accounts", Account), edit)
+        check_each_step(client, client.table("accounts", Account), work, stride)
 
 
 def test_a_node_stops_although_ctrl_c_has_skipped_the_end_of_a_transaction(tmp_path, caplog):

@@ -134,6 +134,16 @@ def _is_locked(file: BinaryIO) -> bool:
     return True
 
 
+def wait_until_ready(client: socket.socket, timeout_s: float, *, to_send: bool = False) -> bool:
+    """Return whether ``client`` can receive or send, or has failed. On Windows, Ctrl-C does not interrupt this."""
+    if sys.platform == "win32":
+        return any(select.select([] if to_send else [client], [client] if to_send else [], [client], timeout_s))
+    else:
+        poll = select.poll()  # ``select`` refuses descriptors above 1023
+        poll.register(client, select.POLLOUT if to_send else select.POLLIN)
+        return bool(poll.poll(1000 * timeout_s))
+
+
 def receive(client: socket.socket, count: int) -> bytes:
     """A blocking ``recv`` that Ctrl-C interrupts."""
     if sys.platform == "win32":

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 from collections.abc import Callable, Coroutine
 from typing import Any, Generic, TypeVar
 
 from gossamer.mesh.base.simulated_process import SIMULATED
+from gossamer.mesh.control.caller_thread import Call, run_call
 from gossamer.transport.runtime.process_forks import keep
 from gossamer.transport.system import at_fork
 from gossamer.transport.system_env import BorrowedLoop, LoopThread
@@ -58,10 +60,18 @@ _SHARED = PerProcess(SharedThread)
 
 class Background(BorrowedLoop):
     """One client's use of the shared thread. That starts at its first use in each process, so this may be created
-    before a fork. ``start`` runs before any other work of this client, until it has succeeded in this process."""
+    before a fork. ``start`` runs before any other work of this client, until it has succeeded in this process.
 
-    def __init__(self, start: Callable[[], Coroutine[Any, Any, Any]]) -> None:
+    ``pooled`` returns the client's connection on a loop, if its calls can start in their caller's thread.
+    """
+
+    def __init__(
+        self,
+        start: Callable[[], Coroutine[Any, Any, Any]],
+        pooled: Callable[[asyncio.AbstractEventLoop], object | None] = lambda _: None,
+    ) -> None:
         self._start = start
+        self._pooled = pooled
         self._started_on: LoopThread | None = None
         self._is_closed = False
         self._loop = None  # type: ignore[assignment]
@@ -78,6 +88,15 @@ class Background(BorrowedLoop):
             thread.run(self._start)
             self._started_on = thread
         return thread.run(work)
+
+    def run_from_caller(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        thread = _SHARED.get().thread
+        # The work would take a loop of the caller, as in a notebook, for its own.
+        if thread is not None and thread is self._started_on and asyncio._get_running_loop() is None:
+            connection = self._pooled(thread._loop)
+            if connection is not None:
+                return run_call(Call(thread._loop, connection), work, thread.run)
+        return self.run(work)
 
     def finish(self, stop: Callable[[], Coroutine[Any, Any, Any]]) -> None:
         """Refuse further work, and run ``stop`` if the thread runs in this process."""

@@ -28,10 +28,16 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 READ_AT_ONCE_MAX = 64  # records that a write looks up in the directory. For more, one request is faster
+_STARTS_IN_CALLER = ("put", "add", "update", "delete", "save", "revert", "_pop", "_read_for_edit", "_save_edit")
 
 
 class BlockTable(TableReads[Record]):
     """A base class of ``ClientTable``. The methods whose names end in ``in_block`` do nothing outside of one."""
+
+    @property
+    def _starts_in_caller(self) -> tuple[str, ...]:
+        """Validators stay on the loop. One that uses the client then always raises, and not only during a takeover."""
+        return _STARTS_IN_CALLER if self._outlined.outline.is_complete else ()
 
     # -- reading -------------------------------------------------------------------------------------------------------
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import threading
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
@@ -19,9 +20,11 @@ from typing import Any
 
 from gossamer.crdt.tables.searches import NotCurrent
 from gossamer.mesh.base.errors import Closed
+from gossamer.mesh.control.caller_thread import current_call, current_loop, to_loop
 from gossamer.mesh.control.client.connection import Connection
 from gossamer.mesh.control.client.table_memory import TableMemory
 from gossamer.mesh.control.client.transaction import Step, TableWrite, Transaction
+from gossamer.mesh.control.ticket_lock import Ticket, TicketLock
 from gossamer.mesh.control.turn_lock import busy_error
 from gossamer.transport.errors import Misuse
 
@@ -81,8 +84,12 @@ def outside_blocks() -> Iterator[None]:
 class Block:
     """One block. Without a ``space`` it is a batch. Unless it ``needs_turn``, it also works with a member of 0.8.
 
-    Its coroutines run on the event loop of the client.
+    Its coroutines run on the event loop of the client. Only the thread that has opened the outermost block may start
+    them itself (``caller_thread``). That thread waits while a block of its own fails, and a block of another thread
+    holds a lock. So no steps are undone while a caller adds some.
     """
+
+    _starts_in_caller = ("_begin", "_commit")
 
     transaction: Transaction  # once it has begun
 
@@ -101,7 +108,10 @@ class Block:
         self._needs_turn = needs_turn
         self._process = os.getpid()
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._lock = asyncio.Lock()
+        self._thread = threading.get_ident()  # of the outermost block
+        self._lock = TicketLock()
+        self._ticket: Ticket | None = None  # for the lock of the block around it
+        self._is_released = False  # whether ``_abandon`` has run to its end
         self._parent: Block | None = None  # the block around it in its transaction, while it holds that one's lock
         self._start: int | None = None  # the index of its first step, while an exception would undo them
         self._own: Transaction | None = None  # if it is the outermost block
@@ -150,7 +160,7 @@ class Block:
                 raise
             except BaseException:
                 self._fail()
-                if not self._has_ended and self._process == os.getpid():
+                if not self._is_released and self._process == os.getpid():
                     with suppress(Closed):
                         do(self._end)
                 raise
@@ -177,7 +187,7 @@ class Block:
         self.is_open = False
         if _INNERMOST.get() is self:
             _INNERMOST.set(self.outer)
-        if self._loop is None or self._has_ended or self._process != os.getpid():
+        if self._loop is None or self._is_released or self._process != os.getpid():
             return
         if self._loop is asyncio._get_running_loop():
             self._abandon()
@@ -188,7 +198,7 @@ class Block:
     # -- its beginning and end -----------------------------------------------------------------------------------------
 
     async def _begin(self) -> None:
-        self._loop = asyncio.get_running_loop()
+        self._loop = current_loop()
         try:
             if not self.is_open:
                 return
@@ -205,7 +215,9 @@ class Block:
 
     async def _begin_inside(self, parent: Block) -> bool:
         """Returns False if ``parent`` turns out to have no turn."""
-        await parent._acquire()
+        self._thread = parent._thread
+        ticket = self._ticket = parent._lock.ticket()
+        await parent._acquire(ticket)
         self._parent = parent
         transaction = self.transaction = parent.transaction
         if self._space is not None:
@@ -214,7 +226,7 @@ class Block:
             await parent._settle()
         if transaction.is_refused:
             self._parent = None
-            parent._lock.release()
+            ticket.release()
             return False
         self._start = len(transaction.steps)
         return True
@@ -244,16 +256,17 @@ class Block:
                 await self._own.released()
 
     def _abandon(self) -> None:
-        """Undo the steps that it has not passed on, and release what it holds."""
+        """Undo the steps that it has not passed on, and release what it holds. After Ctrl-C it is called again."""
         self.is_open = False
         self._has_ended = True
         parent, self._parent = self._parent, None
-        if parent is not None:
-            if self._start is not None and parent._is_running():
-                parent.transaction.undo(self._start)
-            parent._lock.release()
+        if parent is not None and self._start is not None and parent._is_running():
+            parent.transaction.undo(self._start)
+        if self._ticket is not None:
+            self._ticket.release()
         if self._own is not None:
             self._own.release()
+        self._is_released = True
 
     def note(self, write: TableWrite) -> None:
         """Add a write for a batch. If the caller is in a block inside this one, an exception there undoes it."""
@@ -303,13 +316,21 @@ class Block:
                 yield not self.transaction.is_refused
 
     async def stage(self, writes: Sequence[TableWrite]) -> list[Step]:
-        return await self.transaction.stage(writes, self._check_running)
+        start = len(self.transaction.steps)
+        try:
+            return await self.transaction.stage(writes, self._check_running)
+        except BaseException:
+            if current_call() is not None:  # the program may catch Ctrl-C, and must not see a part of the writes
+                self.transaction.undo(start)
+            raise
 
     async def _settle(self) -> None:
         """Take the turn, and stage what a batch has noted. A write that fails stays noted, and so fails its block."""
         await self.transaction.take_turn()
         self._check_running()
         if self.noted and not self.transaction.is_refused:
+            if self.is_open:
+                await to_loop()  # where Ctrl-C cannot leave them both staged and noted, for a block that continues
             writes = [*self.noted]
             with _writing():
                 await self.stage(writes)
@@ -318,24 +339,24 @@ class Block:
 
     @asynccontextmanager
     async def _exclusive(self) -> AsyncIterator[None]:
-        await self._acquire()
+        ticket = self._lock.ticket()
         try:
+            await self._acquire(ticket)
             yield
         finally:
-            self._lock.release()
+            ticket.release()
 
-    async def _acquire(self) -> None:
-        if asyncio.get_running_loop() is not self._loop:
+    async def _acquire(self, ticket: Ticket) -> None:
+        """The caller releases ``ticket`` in any case."""
+        if threading.get_ident() != self._thread:
+            await to_loop()
+        if current_loop() is not self._loop:
             raise Misuse("a block belongs to one event loop: do not mix the blocking form and asyncio inside it")
         timeout_s = self.transaction.connection.timeout_s
-        try:
-            async with asyncio.timeout(timeout_s):
-                await self._lock.acquire()
-        except TimeoutError:
-            raise busy_error(self.transaction.space or "main", timeout_s) from None
-        if not self._is_running():
-            self._lock.release()
-            self._check_running()
+        is_acquired = await ticket.acquire(timeout_s)
+        self._check_running()
+        if not is_acquired:
+            raise busy_error(self.transaction.space or "main", timeout_s)
 
 
 @contextmanager

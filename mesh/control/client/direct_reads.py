@@ -8,6 +8,7 @@ from itertools import count
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from gossamer.crdt.tables.searches import NotCurrent
+from gossamer.mesh.control.caller_thread import current_call, to_loop
 from gossamer.mesh.control.client.connection import Connection
 from gossamer.mesh.control.link_session import LinkSession
 from gossamer.mesh.control.session import Lost
@@ -45,7 +46,7 @@ class DirectReads:
         return grant
 
     async def give_way(self) -> None:
-        if self._grants and next(self._reads) % READS_PER_TURN == 0:
+        if self._grants and current_call() is None and next(self._reads) % READS_PER_TURN == 0:
             await asyncio.sleep(0)
 
     async def is_possible(self, connection: Connection, space: str) -> bool:
@@ -60,6 +61,7 @@ class DirectReads:
         from gossamer.mesh.state.disk.index_files import IndexFiles
         from gossamer.mesh.state.disk.mirror_reader import MirrorReader
 
+        await to_loop()  # a grant names the session, and only one thread replaces grants
         unusable = None
         for _ in range(2):
             session, answer = await _ask(connection, ShareTable(table=target, unusable=unusable))

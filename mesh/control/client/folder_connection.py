@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
+from contextlib import ExitStack, asynccontextmanager, closing, contextmanager, suppress
 from math import inf
 from pathlib import Path
 from typing import Protocol
@@ -16,23 +16,28 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from gossamer.mesh.base.waits import wait_for_event
+from gossamer.mesh.base.waits import wait_for_event, wait_until
 from gossamer.mesh.base.write_id import SLOT_BYTES, WriteId
-from gossamer.mesh.control.client.connection import Attempt, Connection, Request
+from gossamer.mesh.control.caller_thread import current_call, to_loop
+from gossamer.mesh.control.client.connection import Attempt, Connection, Request, encoded
 from gossamer.mesh.control.client.errors import MeshUnreachable
 from gossamer.mesh.control.client.failover import Memory
 from gossamer.mesh.control.client.local_node import Admission
+from gossamer.mesh.control.client.socket_pool import PooledSession, SocketPool
 from gossamer.mesh.control.connection import START_WAIT_S, STUCK_START_REMEDY, stuck_start
 from gossamer.mesh.control.link_session import LinkSession
 from gossamer.mesh.control.mesh_requests import Attach
 from gossamer.mesh.control.session import Channel, Lost
 from gossamer.mesh.control.turn_lock import TurnLock
+from gossamer.mesh.core.control_request import ControlExchange, ControlStream, ControlUpload
 from gossamer.transport.backoff import Backoff
 from gossamer.transport.base import Env
 from gossamer.transport.upkeep import Upkeep
 
 POLL_S = 0.02  # between two searches for the node while a request waits
 RESTART_S = 1.0  # after a start has failed during a takeover, so that other processes get their turn
+KEY_BYTES = 16
+POOLED_BYTES_MAX = 32 << 10  # a larger request gains nothing, and its session has to know why the node is silent
 RETRIES_S = 60.0  # a request is retried for this long, since short commands may hand the directory on many times
 
 
@@ -70,6 +75,7 @@ class FolderConnection(Connection):
         self._is_starting = False
         self._starts_seen = 0  # how often a search for the node has found a start under way
         self._free_slots: list[WriteId] = []  # each with its latest write
+        self._pool_key = b""  # by which the node knows the latest session
         self._turn_locks: WeakValueDictionary[str, TurnLock] = WeakValueDictionary()  # by space
         super().__init__(None, lambda: (self._admission.mesh, self._admission.addresses), timeout_s, memory)
 
@@ -89,13 +95,19 @@ class FolderConnection(Connection):
 
     @contextmanager
     def write_id(self) -> Iterator[WriteId]:
-        last = self._free_slots.pop() if self._free_slots else WriteId(self.env.entropy(SLOT_BYTES), 0, 0)
+        try:
+            last = self._free_slots.pop()
+        except IndexError:
+            last = WriteId(self.env.entropy(SLOT_BYTES), 0, 0)
         id = WriteId(last.slot, last.sequence + 1, max(self.env.now(), 0))
         yield id
         self._free_slots.append(id)  # not after an error, since the write may then still be running
 
     async def session(self, patience_s: float = 0.0) -> LinkSession:
         """A start in any process takes long for a large directory, so it gets ``START_WAIT_S`` and not the timeout."""
+        if (session := self._session) is not None and session.is_open and not session.is_leaving:
+            return session
+        await to_loop()
         deadline = self._loop.time() + START_WAIT_S
         while True:
             is_takeover = self._is_takeover
@@ -117,13 +129,35 @@ class FolderConnection(Connection):
 
     @asynccontextmanager
     async def open(self, request: Request, patience_s: float = 0.0) -> AsyncIterator[Channel]:
+        raw = encoded(request)
+        pool = self.pool
         try:
-            async with super().open(request, patience_s) as channel:
-                yield channel
+            if pool is not None and (pooled := await self._pooled(pool, request, len(raw))) is not None:
+                try:
+                    with closing(pooled.open(raw)) as channel:
+                        yield channel
+                finally:
+                    pool.give_back(pooled)
+            else:
+                async with self._open_in_session(request, raw, patience_s) as channel:
+                    yield channel
         except Lost:
+            await to_loop()
             if self._session is not None and self._session.is_open:
                 await asyncio.sleep(POLL_S)  # a stopping node has declined it, and would at once do so again
             raise
+
+    async def _pooled(self, pool: SocketPool, request: Request, size: int) -> PooledSession | None:
+        """Return a connection on which the caller's thread can wait, or None if the event loop has to send it."""
+        if pool.has_abandoned:
+            await to_loop()
+            await wait_until(pool.is_settled, POLL_S)  # at the latest, the end of the session does that
+        if current_call() is None or size > POOLED_BYTES_MAX:
+            return None
+        # Between two items, the caller of a stream may move to the loop, which must not block.
+        if isinstance(request, ControlStream | ControlUpload | ControlExchange):
+            return None
+        return pool.take()
 
     # -- finding the node --------------------------------------------------------------------------------------------
 
@@ -179,7 +213,9 @@ class FolderConnection(Connection):
         with ExitStack() as unusable, suppress(Lost):
             unusable.callback(session.close)
             if self._admission.node_id == str(session.link.peer):
-                channel = session.open(msgspec.msgpack.encode(Attach(self._is_takeover)))
+                if self.env.directories.are_real and SocketPool.is_possible():
+                    self._pool_key = self.env.entropy(KEY_BYTES)
+                channel = session.open(encoded(Attach(self._is_takeover, self._pool_key or msgspec.UNSET)))
                 await channel.answer()
                 channel.close()
                 unusable.pop_all()
@@ -189,7 +225,13 @@ class FolderConnection(Connection):
     async def _watch(self, session: LinkSession) -> bool:
         lost_at = self._lost_at
         self._lost_at = -inf
-        was_usable = await super()._watch(session)
+        pool = self.pool = SocketPool(self._folder.path, session, self._pool_key) if self._pool_key else None
+        try:
+            was_usable = await super()._watch(session)
+        finally:
+            self.pool = None
+            if pool is not None:
+                pool.close()
         self._lost_at = self._loop.time() if was_usable else lost_at
         return was_usable
 

@@ -5,37 +5,106 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from typing import Any, TypeAlias
 
 import msgspec
 
 from gossamer.mesh.base.errors import Closed
+from gossamer.mesh.control.caller_thread import after_interrupt
 from gossamer.mesh.control.client.connection import Connection
 from gossamer.mesh.control.session import Channel, Lost
 from gossamer.mesh.control.table_requests import WAIT_MAX_S
-from gossamer.mesh.control.turn_lock import TurnLock, busy_error
+from gossamer.mesh.control.turn_lock import TurnClaim, TurnLock, busy_error
 from gossamer.mesh.control.turn_requests import BeginTurn, HoldTurn, Turn
 from gossamer.mesh.core.control_request import NoSuchRequest
 from gossamer.transport.tasks import start_later
 
+LatestWrite: TypeAlias = Callable[[], tuple[str, int] | None]
 
-class HeldTurn:
-    """Takes the turn of ``space``, and holds it in a task. So it also ends with its connection, and with its loop.
+
+def held_turn(connection: Connection, space: str, after: LatestWrite, is_required: bool) -> LockedTurn | LeasedTurn:
+    """Return a turn of ``space``, which the caller has to release. It also ends with its connection.
 
     ``after`` returns the client's latest write. Unless the turn ``is_required``, a member of 0.8 may refuse it.
     """
+    lock = connection.turn_lock(space)
+    if lock is None:
+        return LeasedTurn(connection, space, after, is_required)
+    return LockedTurn(connection, space, after, lock)
 
-    def __init__(
-        self, connection: Connection, space: str, after: Callable[[], tuple[str, int] | None], is_required: bool
-    ) -> None:
+
+class LockedTurn:
+    """A turn whose file the client locks itself. It may be used in a caller's thread (``caller_thread``)."""
+
+    is_refused = False
+
+    def __init__(self, connection: Connection, space: str, after: LatestWrite, lock: TurnLock) -> None:
+        self.turn: Turn | None = None  # once it has begun
+        self._connection = connection
+        self._space = space
+        self._after = after
+        self._lock = lock
+        self._claim: TurnClaim | None = None
+        self.is_lost = False  # whether it has ended
+
+    async def begun(self) -> None:
+        """Wait until it has begun. Raises ``TimeoutError``, and the errors of a request. It may then be repeated."""
+        if self.turn is not None:
+            return
+        connection = self._connection
+        await connection.session()  # a start of the node may take long, and must not keep others waiting
+        self._release_claim()  # of a try that Ctrl-C has ended
+        claim = self._claim = TurnClaim(self._lock)
+        after_interrupt(self._release_unless_begun)
+        try:
+            connection.on_end[self] = self.release
+            self._check_wanted()
+            if not await claim.acquire(connection.timeout_s):
+                self._check_wanted()
+                raise busy_error(self._space, connection.timeout_s)
+            answer: Any = 0
+            while isinstance(answer, int):  # the file has lost a number, or an answer was lost
+                request = BeginTurn(space=self._space, after=self._after(), number=claim.next_number(answer))
+                answer = await connection.ask(request)
+                self._check_wanted()
+            self.turn = msgspec.convert(answer, Turn)
+        finally:
+            self._release_unless_begun()
+
+    def release(self) -> None:
+        """Any thread may call this."""
+        self.is_lost = True
+        self._release_claim()
+
+    async def released(self) -> None:
+        self.release()
+
+    def _check_wanted(self) -> None:
+        if self.is_lost or not self._connection.is_open:
+            raise _ended()
+
+    def _release_unless_begun(self) -> None:
+        if self.turn is None:
+            self._release_claim()
+
+    def _release_claim(self) -> None:
+        if self._claim is not None:
+            self._claim.release()
+        self._connection.on_end.pop(self, None)
+
+
+class LeasedTurn:
+    """A turn that the member holds for as long as a task of the client reads its stream."""
+
+    def __init__(self, connection: Connection, space: str, after: LatestWrite, is_required: bool) -> None:
         self.turn: Turn | None = None  # once it has begun
         self.is_refused = False
         self._connection = connection
         self._space = space
         self._after = after
         self._is_required = is_required
-        self._channel: Channel | None = None  # if the member holds it
-        self._error: Exception = Closed("this transaction", "its block or its client has ended")
+        self._channel: Channel | None = None
+        self._error: Exception = _ended()
         self._is_decided = asyncio.Event()
         self._task = start_later(self._hold(), "turn of a transaction")
         self._task.add_done_callback(lambda _: self._is_decided.set())
@@ -63,33 +132,10 @@ class HeldTurn:
         await asyncio.wait([self._task])
 
     async def _hold(self) -> None:
-        lock = self._connection.turn_lock(self._space)
         try:
-            await (self._hold_at_member() if lock is None else self._hold_lock(lock))
+            await self._hold_at_member()
         except Exception as error:  # noqa: BLE001 - ``begun`` raises it
             self._error = error
-
-    def _begin(self, answer: Any) -> None:
-        self.turn = msgspec.convert(answer, Turn)
-        self._is_decided.set()
-
-    async def _hold_lock(self, lock: TurnLock) -> None:
-        connection = self._connection
-        await connection.session()  # a start of the node may take long, and must not keep others waiting
-        try:
-            async with asyncio.timeout(connection.timeout_s):
-                await lock.acquire()
-        except TimeoutError:
-            raise busy_error(self._space, connection.timeout_s) from None
-        try:
-            answer: Any = 0
-            while isinstance(answer, int):  # the file has lost a number, or an answer was lost
-                request = BeginTurn(space=self._space, after=self._after(), number=lock.next_number(answer))
-                answer = await connection.ask(request)
-            self._begin(answer)
-            await connection.closed()
-        finally:
-            lock.release()
 
     async def _hold_at_member(self) -> None:
         connection = self._connection
@@ -102,7 +148,8 @@ class HeldTurn:
                         space=self._space, after=self._after(), wait_s=wait_s
                     )
                     async with connection.open(request) as channel:
-                        self._begin(await anext(channel))
+                        self.turn = msgspec.convert(await anext(channel), Turn)
+                        self._is_decided.set()
                         self._channel = channel
                         with suppress(Lost):
                             await anext(channel, None)
@@ -113,6 +160,10 @@ class HeldTurn:
                 except Lost:
                     raise Lost(was_sent=False) from None  # a turn that has ended has had no effect
                 return
+
+
+def _ended() -> Closed:
+    return Closed("this transaction", "its block or its client has ended")
 
 
 class _RequiredTurn(HoldTurn, frozen=True, tag="turn-hold"):

@@ -20,6 +20,7 @@ from gossamer.crdt.tables.rows import View
 from gossamer.crdt.tables.searches import NotCurrent, Steps, run_steps
 from gossamer.crdt.tables.table_reader import NOTHING_WRITTEN, Overlay, TableReader, Written
 from gossamer.crdt.tables.unique import Unique, constraints_of
+from gossamer.mesh.control.caller_thread import to_loop
 from gossamer.mesh.control.client.connection import Connection
 from gossamer.mesh.control.client.member_reads import MemberReads
 from gossamer.mesh.control.client.table_memory import TableMemory
@@ -239,6 +240,7 @@ class TableReads(Generic[Record]):
     # -- from the member -----------------------------------------------------------------------------------------------
 
     async def _query_member(self, method: Callable[..., Steps[T]], arguments: Sequence[Any]) -> T:
+        await to_loop()
         member = MemberReads(self._connection(), self._target, self._outlined)
         with self._memory.handling_refusals(self._space):
             return await member.run(method(self._audit, *arguments, written=self._written()))

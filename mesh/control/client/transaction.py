@@ -22,7 +22,7 @@ from gossamer.crdt.tables.rows import View
 from gossamer.crdt.tables.table_reader import NOTHING_WRITTEN, Written
 from gossamer.mesh.control.client.block_unique import BlockUnique
 from gossamer.mesh.control.client.connection import Connection
-from gossamer.mesh.control.client.held_turn import HeldTurn
+from gossamer.mesh.control.client.held_turn import LeasedTurn, LockedTurn, held_turn
 from gossamer.mesh.control.client.table_memory import TableMemory
 from gossamer.mesh.control.table_requests import BatchDelete, BatchPut, BatchWithTrash, Target, WriteBatch
 from gossamer.mesh.control.turn_requests import (
@@ -74,7 +74,7 @@ class Transaction:
         self.steps: list[Step] = []
         self._memory = memory
         self._is_space_fixed = False
-        self._held: HeldTurn | None = None
+        self._held: LockedTurn | LeasedTurn | None = None
         self._written: dict[str, dict[str, Value]] = {}  # the result of ``steps``, by key and id
         self._unique = BlockUnique()
         self._reads: Digests = {}
@@ -115,7 +115,7 @@ class Transaction:
         assert self.space is not None
         if self._held is None:
             after = partial(self._memory.latest_writes.get, self.space)
-            self._held = HeldTurn(self.connection, self.space, after, is_required)
+            self._held = held_turn(self.connection, self.space, after, is_required)
         try:
             with self._memory.handling_refusals(self.space):
                 await self._held.begun()

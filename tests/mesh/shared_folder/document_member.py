@@ -3,7 +3,6 @@
 The client's code and the requests are the real ones, and all values and errors are encoded as on a link.
 """
 
-import asyncio
 import os
 from contextlib import asynccontextmanager, contextmanager, nullcontext
 from types import SimpleNamespace
@@ -42,6 +41,7 @@ class DocumentMember:
 
     attempt = Connection.attempt
     write_id = Connection.write_id
+    is_open = True
     keeps_receipts = False
     timeout_s = 10.0
     env = SimpleNamespace(entropy=os.urandom, directories=None)
@@ -49,6 +49,7 @@ class DocumentMember:
 
     def __init__(self, doc):
         self._doc = doc
+        self.on_end = {}
         self.transaction = doc.transaction
         # A real member has a new prefix for each run. Here, a client's table never outlasts its document.
         sharing = SimpleNamespace(log_prefix=b"log")
@@ -73,9 +74,6 @@ class DocumentMember:
 
     def turn_lock(self, space):
         return TurnLock(None, None, space)
-
-    async def closed(self):
-        await asyncio.Future()
 
     def _table_models(self):
         return {}
