@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from gossamer.crdt.core.value import Value
 from gossamer.crdt.tables.change import PlainChange, Record, RecordChange, record_change
+from gossamer.crdt.tables.item_marks import lists_in
 from gossamer.crdt.tables.listing import pack_record, unpack_record
 from gossamer.crdt.tables.reading import ABSENT
 from gossamer.crdt.tables.searches import NotCurrent, Steps
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 READ_AT_ONCE_MAX = 64  # records that a write looks up in the directory. For more, one request is faster
-_STARTS_IN_CALLER = ("put", "add", "update", "delete", "save", "revert", "_pop", "_read_for_edit", "_save_edit")
+_STARTS_IN_CALLER = ("put", "add", "update", "delete", "save", "revert", "_pop", "_read_for_edit")
 
 
 class BlockTable(TableReads[Record]):
@@ -89,9 +90,23 @@ class BlockTable(TableReads[Record]):
         written = block.transaction.written(self._key)
         if id in written:
             return [] if written[id] is ABSENT else [written[id]]
-        found: list[Value] = await self._read(partial(GetRecord, id=id, with_names=True))
+        found: list[Value]
+        try:
+            found = self._read_for_edit_at_once(id)
+        except NotCurrent:
+            found = await self._read(partial(GetRecord, id=id, with_names=True))
         block.transaction.note_read(self._key, id, found[0] if found else ABSENT)
         return found
+
+    def _read_for_edit_at_once(self, id: str) -> list[Value]:
+        """Raises ``NotCurrent``, also if the record has a list. Only the member knows the names of its items."""
+        packed = super()._packed_at_once(id)
+        if packed is None:
+            return []
+        plain = unpack_record(packed)
+        if any(lists_in(plain, ())):
+            raise NotCurrent
+        return [plain, []]
 
     async def _committed(self, ids: list[str]) -> dict[str, Value]:
         """Return those of these records that the member has. The block has written none of them."""

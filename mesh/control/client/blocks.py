@@ -236,7 +236,7 @@ class Block:
         self.is_open = False
         transaction = self.transaction
         async with self._exclusive():
-            if self._parent is None and transaction.turn is None:
+            if self._parent is None and (transaction.turn is None or not transaction.steps):
                 with _writing():
                     await transaction.stage_unread([*self.noted], self._check_running)
             elif self.noted:

@@ -12,6 +12,7 @@ from gossamer.crdt.tables.edits import kept_items
 from gossamer.crdt.tables.model import Sources
 from gossamer.mesh.control.client.blocks import Block
 from gossamer.mesh.control.client.table_reads import may_be_id
+from gossamer.mesh.control.client.transaction import TableWrite
 from gossamer.mesh.control.table_requests import EditDetails
 from gossamer.mesh.control.turn_requests import BatchEdit
 
@@ -25,7 +26,9 @@ async def edit(table: ClientTable[Record], id: str) -> AsyncIterator[Record]:
     async with block.running():
         copy = _Copy(table, id, await table._read_for_edit(block, id))
         yield copy.record
-        await table._save_edit(block, copy.write())
+        write = copy.write()
+        if not _note(block, table, write):
+            await table._save_edit_without_turn(write)
 
 
 @contextmanager
@@ -36,7 +39,17 @@ def blocking_edit(table: ClientTable[Record], id: str, do: Callable[..., Any]) -
         copy = _Copy(table, id, do(table._read_for_edit, block, id))
         yield copy.record
         block.check_process()
-        do(table._save_edit, block, copy.write())
+        write = copy.write()
+        if not _note(block, table, write):
+            do(table._save_edit_without_turn, write)
+
+
+def _note(block: Block, table: ClientTable[Any], write: BatchEdit) -> bool:
+    """Leave ``write`` to the end of the block, which rehearses it only if a read may follow."""
+    if block.transaction.is_refused:
+        return False
+    block.note(TableWrite(table, write))
+    return True
 
 
 def _block_for(table: ClientTable[Any], id: object) -> Block:

@@ -166,10 +166,14 @@ class Transaction:
         self.check_room(len(writes))
         ids = _ids_by_table(writes)
         stored: dict[str, dict[str, Value]] = {}
+        for table, write in writes:
+            if isinstance(write, BatchEdit):  # it has read its record in this turn
+                stored.setdefault(table._key, {})[write.id] = write.edit.read
         for table, table_ids in ids.items():
             await table._before_write()
-            unwritten = [id for id in table_ids if id not in self.written(table._key)]
-            stored.setdefault(table._key, {}).update(await table._committed(unwritten))
+            records = stored.setdefault(table._key, {})
+            if unknown := [id for id in table_ids if id not in self.written(table._key) and id not in records]:
+                records |= await table._committed(unknown)
         check_open()
         steps = []
         outcome: dict[tuple[str, str], Value] = {}  # by key and id
