@@ -196,9 +196,13 @@ def measure(place: str, works: Sequence[str], size: int) -> Iterator[Line]:
     if place == "import":
         plans = [("batch", model, partial(imports, model=model)) for model in (Flat, Nested)]
     else:
-        plans = [("single", Flat, single_writes)]
-        plans += [("batch", model, partial(batches, model=model)) for model in (Flat, Nested)]
-        plans += [("delete", Flat, deletes), ("transaction", Flat, large_transactions)]
+        plans = [
+            ("single", Flat, single_writes),
+            ("batch", Flat, partial(batches, model=Flat)),
+            ("batch", Nested, partial(batches, model=Nested)),
+            ("delete", Flat, deletes),
+            ("transaction", Flat, large_transactions),
+        ]
     for work, model, run in plans:
         if work in works:
             with ExitStack() as running:

@@ -15,7 +15,10 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
+
+if TYPE_CHECKING:
+    from gossamer.transport.system_env import LoopThread
 
 T = TypeVar("T")
 
@@ -64,9 +67,9 @@ def after_interrupt(cleanup: Callable[[], None]) -> None:
 
 
 def run_call(
-    call: Call, work: Callable[[], Coroutine[Any, Any, T]], run_on_loop: Callable[[Callable[[], Any]], T]
+    call: Call, work: Callable[[], Coroutine[Any, Any, T]], thread: LoopThread
 ) -> T:
-    """Return the result of ``work()``. No event loop may run in this thread."""
+    """Return the result of ``work()``. ``thread`` runs the loop of ``call``, and no loop may run in this one."""
     context = copy_context()
     context.run(_CALL.set, call)
     owned = [work()]  # until the loop takes it
@@ -80,7 +83,7 @@ def run_call(
         except StopIteration as done:
             result: T = done.value
             return result
-        return run_on_loop(resume)
+        return thread.run(resume)
     except BaseException:
         with suppress(IndexError):  # the loop has it, and cleans up
             context.run(owned.pop().close)

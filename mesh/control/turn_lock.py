@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
-from functools import partial
+from collections.abc import Callable
+from contextlib import suppress
+from functools import lru_cache, partial
 from math import inf
 from pathlib import Path
 
@@ -30,23 +30,22 @@ class TurnLock:
         self.queue = TicketLock()
         self._directories = directories
         self._directory = directory
-        # A name may be too long for a file, or differ from another only in case.
-        self._name = hashlib.blake2b(space.encode(errors="surrogatepass"), digest_size=16).hexdigest()
+        self._space = space
 
     def open(self, suffix: str) -> FileLock | None:
         """Raises ``StorageFault``."""
-        if self._directory is not None:
-            with self.reporting_faults(), suppress(FileNotFoundError):
-                return self._directories.open_lock(self._directory() / f"{FOLDER}/{self._name}.{suffix}")
-        return None
-
-    @contextmanager
-    def reporting_faults(self) -> Iterator[None]:
+        if self._directory is None:
+            return None
         try:
-            yield
+            return self._directories.open_lock(_path_of(self._directory(), self._space, suffix))
+        except FileNotFoundError:
+            return None
         except OSError as refused:
-            assert self._directory is not None
-            raise StorageFault(f"the data directory {self._directory()} cannot be used: {refused}") from refused
+            raise self.fault(refused) from refused
+
+    def fault(self, refused: OSError) -> StorageFault:
+        assert self._directory is not None
+        return StorageFault(f"the data directory {self._directory()} cannot be used: {refused}")
 
 
 class TurnClaim:
@@ -89,8 +88,10 @@ class TurnClaim:
         return True
 
     def _try(self, file: FileLock) -> bool:
-        with self._lock.reporting_faults():
+        try:
             return file.try_acquire()
+        except OSError as refused:
+            raise self._lock.fault(refused) from refused
 
     def last_number(self) -> int:
         """While it is held: return the number of the latest turn, as far as the file has kept it."""
@@ -117,6 +118,13 @@ class TurnClaim:
                     file.close()
         self._gate = None
         self._file = None
+
+
+@lru_cache(maxsize=256)  # building a path takes longer than opening its file
+def _path_of(directory: Path, space: str, suffix: str) -> Path:
+    # A name may be too long for a file, or differ from another only in case.
+    name = hashlib.blake2b(space.encode(errors="surrogatepass"), digest_size=16).hexdigest()
+    return directory / FOLDER / f"{name}.{suffix}"
 
 
 def pinned(directories: Directories, data: Path) -> Callable[[], Path]:

@@ -95,7 +95,7 @@ class Background(BorrowedLoop):
         if thread is not None and thread is self._started_on and asyncio._get_running_loop() is None:
             connection = self._pooled(thread._loop)
             if connection is not None:
-                return run_call(Call(thread._loop, connection), work, thread.run)
+                return run_call(Call(thread._loop, connection), work, thread)
         return self.run(work)
 
     def finish(self, stop: Callable[[], Coroutine[Any, Any, Any]]) -> None:
