@@ -303,3 +303,8 @@ def copy_of_semaphore(lock: Any) -> Any:
 def digest_of_catalog(catalog: Any) -> bytes:
     """What a member sends to fetch the folders that it lacks."""
     return catalog._digest
+
+
+def transport_of(pooled: Any) -> Any:
+    """The asyncio transport behind the node's end of a client's pooled connection."""
+    return pooled._writer.transport

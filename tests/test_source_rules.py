@@ -107,6 +107,7 @@ DOORS = (
     "transport/runtime/switch_interval.py", "mesh/core/function_threads.py", "mesh/core/executor_jobs.py",
     "mesh/core/atomic_blocks.py",  # for threads of the program
     "mesh/client.py", "mesh/control/client/background.py", "mesh/control/client/folder_locks.py",  # the same
+    "mesh/control/caller_thread.py", "mesh/control/client/blocks.py",  # the same
     "mesh/state/replica/indexes.py", "mesh/state/disk/sqlite.py",  # lock a connection, and start no thread
     "mesh/state/disk/read_only.py", "mesh/state/disk/fork_gate.py",  # the same
     "mesh/state/disk/mirror_reader.py",  # only for a real disk, in the threads of the program

@@ -66,9 +66,7 @@ def after_interrupt(cleanup: Callable[[], None]) -> None:
         call.cleanups.append(cleanup)
 
 
-def run_call(
-    call: Call, work: Callable[[], Coroutine[Any, Any, T]], thread: LoopThread
-) -> T:
+def run_call(call: Call, work: Callable[[], Coroutine[Any, Any, T]], thread: LoopThread) -> T:
     """Return the result of ``work()``. ``thread`` runs the loop of ``call``, and no loop may run in this one."""
     context = copy_context()
     context.run(_CALL.set, call)

@@ -24,7 +24,7 @@ from tests.mesh.shared_folder.test_one_process import succeeds
 from tests.mesh.shared_folder.test_receipts import App, Entry
 from tests.mesh.test_client import connect
 from tests.mesh.test_client_tables import SEEDS, Product, Shop
-from tests.mesh.test_interrupted_calls import interrupt
+from tests.mesh.test_interrupted_calls import STRIDES, interrupt
 
 LOCAL = {"discovery": False, "listen": "127.0.0.1:0"}
 
@@ -408,7 +408,8 @@ async def test_a_cancel_at_any_step_frees_the_turn(new_client):
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # Ctrl-C in a finalizer
-def test_ctrl_c_at_any_step_frees_the_turn(tmp_path):
+@pytest.mark.parametrize("stride", STRIDES)
+def test_ctrl_c_at_any_step_frees_the_turn(tmp_path, stride):
     with Client(data=tmp_path, node=LOCAL, timeout=NEVER_S) as client, ThreadPoolExecutor(1) as pool:
         carts = client.table("carts", Cart)
         carts["a"] = Cart()
@@ -421,7 +422,7 @@ def test_ctrl_c_at_any_step_frees_the_turn(tmp_path):
         edit()  # so that no import is interrupted
         for number in count():
             steps = count()
-            was_interrupted = interrupt(edit, lambda frame, event: next(steps) == number)  # noqa: B023
+            was_interrupted = interrupt(edit, lambda frame, event: next(steps) == number * stride)  # noqa: B023
             pool.submit(edit).result()
             cart = carts["a"]
             assert cart.total == cart.views > number, number

@@ -12,6 +12,8 @@ from gossamer import Client, Closed, Node
 
 LOCAL = {"listen": "127.0.0.1:0", "discovery": False}
 WAIT_S = 30.0
+# A client's block has over a thousand steps in its caller's thread, and each try syncs the disk.
+STRIDES = [23, pytest.param(1, marks=pytest.mark.slow)]
 
 pytestmark = [
     pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),  # Ctrl-C in a finalizer
@@ -122,11 +124,6 @@ def test_a_node_survives_ctrl_c_at_each_step(tmp_path, work):
         assert node.table("accounts", Account)["a"] == last
 
 
-def edit_in_clients_transaction(client, accounts):
-    with client.transaction():
-        edit(client, accounts)
-
-
 def write_in_a_block_that_continues(client, accounts):
     """After Ctrl-C in a call, its block sees all of that call's writes or none, and can still write."""
     with client.transaction():
@@ -140,8 +137,8 @@ def write_in_a_block_that_continues(client, accounts):
             raise
 
 
-@pytest.mark.parametrize("stride", [23, pytest.param(1, marks=pytest.mark.slow)])
-@pytest.mark.parametrize("work", [edit, edit_in_clients_transaction, write_in_a_block_that_continues])
+@pytest.mark.parametrize("stride", STRIDES)
+@pytest.mark.parametrize("work", [edit, write_in_a_block_that_continues])
 def test_a_client_survives_ctrl_c_at_each_step(tmp_path, work, stride):
     with Client(data=tmp_path, node=LOCAL, secret="a secret for this test") as client:
         check_each_step(client, client.table("accounts", Account), work, stride)

@@ -16,6 +16,7 @@ from gossamer.mesh.control.pooled_session import PooledServerSession
 from gossamer.mesh.control.session import Channel, Kind
 from gossamer.mesh.shared_folder import _HOSTS
 from gossamer.transport.system import local_socket
+from tests import inside
 from tests.lan.lan import eventually
 
 LOCAL = {"listen": "127.0.0.1:0", "discovery": False}
@@ -148,7 +149,7 @@ def test_an_interrupted_write_is_not_overtaken_by_the_next(items, monkeypatch, e
         if delayed:
             data_received(session, data)
         else:
-            delayed.append(session._writer.transport)
+            delayed.append(inside.transport_of(session))
             delayed[0].pause_reading()
             asyncio.get_running_loop().call_later(0.3, read_now, session, data)
 
