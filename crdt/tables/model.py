@@ -107,6 +107,7 @@ class Model:
         self._reads_batches = not (self._needs_copy or self._needs_fitting or any(map(_has_code, converter.forms)))
         parts = [part for form in self.forms.values() for part in form.below()]
         self._checks_batches = self._reads_batches and all(map(_is_stored_as_dumped, parts))
+        self._has_omitting_parts = any(map(_may_omit_fields, parts))
         self._defaults = UnstableDefaults(converter, self.converted) if converter.has_factories else None
         self.is_decodable = self._reads_batches and self._defaults is None  # straight from MessagePack, by msgspec
 
@@ -190,6 +191,8 @@ class Model:
                 columns = [[*map(attrgetter(name), records[at : at + CHECKED_TOGETHER])] for name in self.forms]
                 count_typed(columns, WRITE_BYTES_MAX)  # if they fit together, each does
             plains: list[Value] = unchecked_plain(records)
+            if self._has_omitting_parts:
+                _walk(records, plains, {})
         except Exception:  # noqa: BLE001 - ``checked`` has the better error
             return None
         has_all_fields = set(map(len, plains)) == {len(self.shape.fields)}
@@ -358,7 +361,7 @@ def _oversized(error: Oversized, former_bytes: int) -> Oversized:
 def _is_stored_as_dumped(form: Form) -> bool:
     """Whether ``unchecked_plain`` returns the stored form, provided that it does so for the parts of ``form``.
 
-    Otherwise it may have tuples or keys that are no texts, or lack the fields that have their defaults.
+    Otherwise it may have tuples or keys that are no texts. Fields that it omits do not count here.
     """
     match form.kind:
         case "choice":
@@ -371,9 +374,15 @@ def _is_stored_as_dumped(form: Form) -> bool:
         case "dict":
             return form.parts[0].kind == "leaf" and form.parts[0].cls is str
         case "structure":
-            is_struct = issubclass(form.cls, msgspec.Struct)
-            return is_dataclass(form.cls) or (is_struct and not form.is_positional and not form.config("omit_defaults"))
+            return is_dataclass(form.cls) or (issubclass(form.cls, msgspec.Struct) and not form.is_positional)
     return form.kind == "leaf"
+
+
+def _may_omit_fields(form: Form) -> bool:
+    """Whether ``unchecked_plain`` may leave out defaults. Of a dataclass, it omits what only the class has."""
+    if form.kind == "structure" and is_dataclass(form.cls):
+        return any(hasattr(form.cls, field.key) for field in form.fields)
+    return bool(form.config("omit_defaults"))
 
 
 def _has_code(form: Form) -> bool:

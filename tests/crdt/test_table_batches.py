@@ -1,7 +1,7 @@
 """Many records are converted as each of them would be alone, and the code of a model runs no more often for that."""
 
 import enum
-from dataclasses import make_dataclass
+from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from typing import Any, Literal
@@ -19,6 +19,17 @@ from gossamer.crdt.core.blocks import flag_of_value, flags_of_values
 from gossamer.crdt.core.value import pack
 from tests.crdt.models import LIBRARIES, Colour, Item
 
+
+@dataclass
+class Stamped:
+    name: str
+    version: int = field(default=2, init=False)
+
+
+class Terse(msgspec.Struct, omit_defaults=True):
+    name: str = "tea"
+
+
 VALUES = {  # each is also tried in the fields of all other types
     int: 1,
     float: 1.5,
@@ -34,6 +45,10 @@ VALUES = {  # each is also tried in the fields of all other types
     list[int]: [1],
     tuple[int, str]: (1, "a"),
     Item: Item("tea", 1, "cup"),
+    Stamped: Stamped("tea"),
+    Terse | None: Terse(),
+    dict[str, Stamped]: {"a": Stamped("tea")},
+    dict[int, str]: {1: "a"},
     Any: {"a": [1]},
 }
 
