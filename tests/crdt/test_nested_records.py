@@ -7,6 +7,7 @@ from typing import Annotated, Any
 
 import pytest
 
+from gossamer import MeshError
 from gossamer.crdt import Change, Counter, Document, InvalidValue, Text
 from gossamer.crdt.core.marks import PARTS, RECORDS, TABLE_MARKS
 from gossamer.crdt.engine import paging
@@ -153,14 +154,21 @@ def history(seed):
     return docs, model, log, disk
 
 
+def refuse_writes():
+    """The guard of an observer, which would otherwise repair concurrently expanded defaults under its own name."""
+    raise MeshError("read-only")
+
+
 @pytest.mark.parametrize("seed", SEEDS)
 def test_encoded_records_merge_like_objects(seed):
     docs, model, log, disk = history(seed)
     plain = Document("plain")
+    plain.guard = refuse_writes
     plain.apply(received(log))
     first, second, third = [in_blocks(doc, disk) for doc in docs]
     joined = first.joined(second, Spool, disk.__getitem__).joined(third, Spool, disk.__getitem__)
     joined = joined.document("joined", disk.__getitem__)
+    joined.guard = refuse_writes
     assert joined.digest() == plain.digest()
     for doc in (*docs, *docs, plain, joined):  # the first round may write: two replicas have expanded one default
         doc.apply(received(log))
