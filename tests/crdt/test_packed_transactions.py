@@ -41,14 +41,22 @@ class Customer:
     roles: set[str]
 
 
+@dataclass
+class Order:
+    at: int
+    stops: list[Address]
+
+
 class Undone(Exception):
     pass
 
 
 def random_record(rng, model):
-    if model is not Customer:
+    if model not in (Customer, Order):
         return random_sale(rng, model)
     address = Address(rng.choice("xé"), rng.choice([[], ["a", "b"]]))
+    if model is Order:
+        return Order(rng.randrange(9), rng.choice([[], [address], [address, Address("y", ["c"])]]))
     return Customer(rng.randrange(9), address, rng.choice([set(), {"r", "s"}]))
 
 
@@ -102,7 +110,7 @@ def tables_of(doc, model):
     return found
 
 
-@pytest.mark.parametrize("model", [Sale, TaggedSale, LooseSale, Customer])
+@pytest.mark.parametrize("model", [Sale, TaggedSale, LooseSale, Customer, Order])
 @pytest.mark.parametrize("seed", SEEDS)
 def test_packed_transactions_equal_single_operations(seed, model):
     """Each replica has a twin of the same name. That makes the same calls, but each of its operations is checked."""
