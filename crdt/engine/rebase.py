@@ -25,7 +25,7 @@ from gossamer.crdt.core.removal import TotalsPlain, counters_in
 from gossamer.crdt.core.value import pack, unpack
 from gossamer.crdt.engine.change import CHANGE_BYTES_MAX, LARGE_CHANGE_BYTES_MAX, Change, Item
 from gossamer.crdt.engine.creations import Creations
-from gossamer.crdt.engine.parts import combined, parts_of
+from gossamer.crdt.engine.parts import Parts, combined, parts_of
 from gossamer.crdt.engine.retirement import Barrier
 from gossamer.crdt.engine.tree import Tree
 from gossamer.crdt.sequence.edits import RANGE_FIELDS, Erase, Insert, Place
@@ -136,8 +136,9 @@ class Rebase:
         return padding
 
     def _begin(self, change: Change) -> None:
-        # Only a large change shows that no member of 0.8 remains, which could not receive another one.
-        self._bytes_max = LARGE_CHANGE_BYTES_MAX if change.size > CHANGE_BYTES_MAX else CHANGE_BYTES_MAX
+        # A member of 0.8 could not receive a large change. Only these two forms show that none remains.
+        may_be_large = change.size > CHANGE_BYTES_MAX or type(change.ops) is Parts
+        self._bytes_max = LARGE_CHANGE_BYTES_MAX if may_be_large else CHANGE_BYTES_MAX
         self._actors = [change.actor, *change.names]
         self._names = {}
         for actor, seq in change.needs.items():
