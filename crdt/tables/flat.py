@@ -80,6 +80,11 @@ def plain_records(doc: DocumentWriter, key: str, ids: Sequence[str]) -> list[Val
     edited = _edited(doc.find((TABLE_MARKS + key, PARTS), MapStore), ids)
     usual = marks.flagged(ids, EMPTY)
     others = [*filterfalse(usual.__contains__, ids)]
+    unmarked = [*{*others} - marks.present(others) - edited]
+    if absent := {*unmarked} - table.present(unmarked):  # as before a load. Their keys alone show that
+        used = [*filterfalse(absent.__contains__, ids)]
+        found = dict(zip(used, plain_records(doc, key, used), strict=True))
+        return [*map(found.get, ids, repeat(ABSENT))]
     bodies = table.all_encoded(ids)
     values = row_values(bodies)
     if not others and not edited and all(values):
