@@ -22,12 +22,12 @@ _MAP_MARKER = marker_of("map")
 _first = itemgetter(0)
 
 
-class _Unusual(Exception):
+class Unusual(Exception):
     """The entry has a form that only its objects can read."""
 
 
 # A peer's entry may have further items in an array, which its check has ignored.
-_UNREADABLE = (_Unusual, msgspec.MsgspecError, ValueError, TypeError)
+UNREADABLE = (Unusual, msgspec.MsgspecError, ValueError, TypeError)
 
 
 def nested_fields(body: bytes, parts: Container[Keys], has_defaults: bool) -> dict[str, Value] | None:
@@ -39,7 +39,7 @@ def nested_fields(body: bytes, parts: Container[Keys], has_defaults: bool) -> di
     try:
         _, ((kind, entries),) = unpack(body)
         return _fields(entries, (), parts, has_defaults) if kind == "map" else None
-    except _UNREADABLE:
+    except UNREADABLE:
         return None
 
 
@@ -47,7 +47,7 @@ def has_only_item_marks(body: bytes | None) -> bool:
     """Whether an entry in the section ``parts`` lists no part that an edit has added or removed, and no trash mark."""
     try:
         _, ((kind, ((key, inner_kind, _),)),) = unpack(body or b"")
-    except _UNREADABLE:
+    except UNREADABLE:
         return False
     return (kind, key, inner_kind) == ("map", ITEMS, "map")
 
@@ -59,17 +59,17 @@ def _fields(entries: list[Any], above: Keys | None, parts: Container[Keys], has_
         if kind == "register":
             ((_, _, stamp, raw),) = content
             if stamp in WEAK_STAMPS:
-                raise _Unusual
+                raise Unusual
             fields[key] = unpack(raw)
         elif kind == "map":
             path = None if above is None else (*above, key)
             if path is not None and path not in parts:
-                raise _Unusual  # a remnant
+                raise Unusual  # a remnant
             fields[key] = _fields(content, path, parts, has_defaults)
         else:
             fields[key] = _value(kind, content, has_defaults)
     if not 0 < len(fields) == len(entries):
-        raise _Unusual
+        raise Unusual
     return fields
 
 
@@ -85,16 +85,16 @@ def _value(kind: str, content: list[Any], has_defaults: bool) -> Value:
             return text
         case "counter", [[_, _, _, int(total)]] if not has_defaults:
             return total
-    raise _Unusual
+    raise Unusual
 
 
 def _items(elements: list[bytes], objects: list[Any]) -> list[Value]:
     """Return the items of a list whose elements are numbered from 1, in their order. An empty item has no object."""
     if {*elements} != {_MAP_MARKER}:
-        raise _Unusual
+        raise Unusual
     items: list[Value] = [{} for _ in elements]
     for number, kind, entries in objects:
         if kind != "map" or not 0 < number <= len(items):
-            raise _Unusual
+            raise Unusual
         items[number - 1] = _fields(entries, None, (), False)
     return items

@@ -1,27 +1,27 @@
-"""The fast path for deleting records: it drops their entries whole, and decodes no row (``core.rows``).
+"""The fast path for deleting records: it drops their entries whole, and builds no object for most.
 
-The operations and their result are those of ``writing``, which deletes all other records: those with counters, texts
-or conflicting marks, those whose parts were edited, and defaults.
+The operations and their result are those of ``writing``, which deletes all other records: those with counters or
+conflicting marks, those whose parts were edited, and defaults.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 from gossamer.crdt.core.actors import ACTOR_BYTES_MAX
-from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK
-from gossamer.crdt.core.hlc import WEAK_STAMPS
-from gossamer.crdt.core.marks import RECORDS, TABLE_MARKS
-from gossamer.crdt.core.removal import latest
-from gossamer.crdt.core.rows import PACKED_NONE, is_row, register_body, row_writers, single_author
+from gossamer.crdt.core.clock import INDEX_BITS
+from gossamer.crdt.core.marks import PARTS, RECORDS, TABLE_MARKS
+from gossamer.crdt.core.rows import PACKED_NONE, register_body
 from gossamer.crdt.engine.entry_undo import Entry
 from gossamer.crdt.engine.writer import DocumentWriter
-from gossamer.crdt.sequence.nested import ListStore, PurgeValues
+from gossamer.crdt.sequence.nested import PurgeValues
+from gossamer.crdt.sequence.purge import Purge
+from gossamer.crdt.tables.entry_contents import Contents, Insertion, item_marks_contents, mark_contents, record_contents
 from gossamer.crdt.tables.flat import first_absent, may_bypass, other_marks
-from gossamer.crdt.types.add_wins_set import SetStore
 from gossamer.crdt.types.map import Delete, MapStore
 from gossamer.crdt.types.register import RegisterStore, Write
+from gossamer.crdt.types.text import PurgeText
 
 DELETED_MAX = 256  # records in one call
 DELETED_BYTES_MAX = 512 << 10  # their operations, which then fit a frame with the dependencies of their change
@@ -30,21 +30,23 @@ AUTHOR_BYTES = ACTOR_BYTES_MAX + 16  # at most, for the name of an actor and a r
 UTF8_BYTES = 4  # at most, for a code point
 
 
-class _Insertion(NamedTuple):
-    """The only operation of the list at ``path`` in its record."""
-
-    path: tuple[str, ...]
-    actor: str
-    seq: int
-    length: int
+_PURGES: dict[str, type[Purge]] = {"list": PurgeValues, "text": PurgeText}
 
 
-class _Contents(NamedTuple):
-    """An entry, with all that the operations which remove it have to name."""
+class _Maps(NamedTuple):
+    """The maps in which a table has entries by id."""
 
-    entry: Entry
-    seqs: dict[str, int]  # the latest sequence number of each actor
-    lists: Sequence[_Insertion] = ()
+    table: MapStore
+    marks: MapStore
+    parts: MapStore | None
+
+
+class _Record(NamedTuple):
+    """The contents of a record in each of those."""
+
+    fields: Contents
+    mark: Contents
+    item_marks: Contents | None
 
 
 def delete_rows(doc: DocumentWriter, key: str, ids: list[str], leaves_marks: bool = True) -> int:
@@ -56,40 +58,42 @@ def delete_rows(doc: DocumentWriter, key: str, ids: list[str], leaves_marks: boo
         return 0
     table = doc._root.children.get(key)
     sections = doc._root.children.get(TABLE_MARKS + key)
-    marks = sections.children.get(RECORDS) if type(sections) is MapStore else None
-    if type(table) is not MapStore or type(marks) is not MapStore:
+    if type(table) is not MapStore or type(sections) is not MapStore:
         return 0
-    ids = first_absent(ids[:DELETED_MAX], other_marks(doc, key))
-    records = [*_deletable(doc, key, ids, table, marks)]
+    marks = sections.children.get(RECORDS)
+    if type(marks) is not MapStore:
+        return 0
+    maps = _Maps(table, marks, sections.child(PARTS, MapStore))
+    ids = first_absent(ids[:DELETED_MAX], [slot for slot in other_marks(doc, key) if slot is not maps.parts])
+    records = [*_deletable(doc, key, ids, maps)]
     if not records:
         return 0
     ids = ids[: len(records)]
     if doc._transaction is not None:
-        _delete(doc, key, ids, records, table, marks, leaves_marks)
+        _delete(doc, key, ids, records, maps, leaves_marks)
     else:
         with doc.deleting(), doc.together():
-            _delete(doc, key, ids, records, table, marks, leaves_marks)
+            _delete(doc, key, ids, records, maps, leaves_marks)
     return len(ids)
 
 
 def _delete(
-    doc: DocumentWriter,
-    key: str,
-    ids: list[str],
-    records: list[tuple[_Contents, _Contents]],
-    table: MapStore,
-    marks: MapStore,
-    leaves_marks: bool,
+    doc: DocumentWriter, key: str, ids: list[str], records: list[_Record], maps: _Maps, leaves_marks: bool
 ) -> None:
     transaction = doc._transaction
     assert transaction is not None
     first, stamp = doc.begin_change(key, ids)
     ops: list[Any] = []
-    for id, (record, mark) in zip(ids, records, strict=True):
-        ops.append(Delete((key, id), _seen(doc, record.seqs), []))
-        for insertion in record.lists:
-            ops.append(PurgeValues((key, id, *insertion.path), _targets(doc, insertion, first + len(ops)), []))
+    table, marks, parts = maps
+    for id, (fields, mark, item_marks) in zip(ids, records, strict=True):
+        ops.append(Delete((key, id), _seen(doc, fields.seqs), []))
+        for insertion in fields.insertions:
+            targets = _targets(doc, insertion, first + len(ops))
+            ops.append(_PURGES[insertion.kind]((key, id, *insertion.path), targets, []))
         _replace(table, id, None)
+        if parts is not None and item_marks is not None:
+            ops.append(Delete((TABLE_MARKS + key, PARTS, id), _seen(doc, item_marks.seqs), []))
+            _replace(parts, id, None)
         path = (TABLE_MARKS + key, RECORDS, id)
         if leaves_marks:
             _replace(marks, id, _tombstone(doc, marks, first + len(ops), stamp))
@@ -97,7 +101,9 @@ def _delete(
         else:
             _replace(marks, id, None)
             ops.append(Delete(path, _seen(doc, mark.seqs), []))
-    former = (table, [record.entry for record, _ in records]), (marks, [mark.entry for _, mark in records])
+    former = [(table, [it.fields.entry for it in records]), (marks, [it.mark.entry for it in records])]
+    if parts is not None:
+        former.append((parts, [None if it.item_marks is None else it.item_marks.entry for it in records]))
     transaction.note_entries(key, ids, ops, former)
 
 
@@ -126,94 +132,34 @@ def _seen(doc: DocumentWriter, seqs: dict[str, int]) -> tuple[int, ...]:
     return seen
 
 
-def _targets(doc: DocumentWriter, insertion: _Insertion, seq: int) -> list[int]:
+def _targets(doc: DocumentWriter, insertion: Insertion, seq: int) -> list[int]:
     """Return all elements of ``insertion`` as the range of an ``Erase`` with the sequence number ``seq``."""
     if insertion.actor == doc.actor:
         return [0, seq - insertion.seq, 0, 0, insertion.length - 1]
     return [doc.refer(insertion.actor) + 1, insertion.seq, 0, 0, insertion.length - 1]
 
 
-# -- examining ---------------------------------------------------------------------------------------------------------
-
-
-def _deletable(
-    doc: DocumentWriter, key: str, ids: list[str], table: MapStore, marks: MapStore
-) -> Iterator[tuple[_Contents, _Contents]]:
-    """Yield the contents of the first records and of their marks, as long as dropping them is all there is to do."""
+def _deletable(doc: DocumentWriter, key: str, ids: list[str], maps: _Maps) -> Iterator[_Record]:
+    """Yield the first records, as long as dropping their entries is all there is to do."""
     size = 0
+    with_parts = () if maps.parts is None else maps.parts.present(ids)
     for id in ids:
-        mark = _mark_of(doc, marks, id)
-        record = None if mark is None else _record_of(doc, table, id)
-        if mark is None or record is None:
+        mark = mark_contents(maps.marks, id)
+        fields = None if mark is None else record_contents(maps.table, id)
+        if mark is None or fields is None:
             return
-        if record.lists and doc.has_older_replicas():
+        if fields.insertions and doc.has_older_replicas():
             return  # its elements must leave tombstones (``purging``)
         op_bytes = OP_BYTES + UTF8_BYTES * (len(key) + len(id))
-        size += 2 * op_bytes + AUTHOR_BYTES * (len(record.seqs) + len(mark.seqs))
-        for insertion in record.lists:
+        size += 2 * op_bytes + AUTHOR_BYTES * (len(fields.seqs) + len(mark.seqs))
+        for insertion in fields.insertions:
             size += op_bytes + UTF8_BYTES * len("/".join(insertion.path))
+        item_marks = None
+        if maps.parts is not None and id in with_parts:
+            item_marks = item_marks_contents(maps.parts, id)
+            if item_marks is None:
+                return
+            size += op_bytes + AUTHOR_BYTES * len(item_marks.seqs)
         if size > DELETED_BYTES_MAX:
             return
-        yield record, mark
-
-
-def _mark_of(doc: DocumentWriter, marks: MapStore, id: str) -> _Contents | None:
-    """Return a mark that has one write, and is no tombstone."""
-    paged = marks.paged
-    body = None if paged is None else paged.encoded(id)
-    if body is not None:
-        written = single_author(body)
-        if written is None:
-            return None
-        actor, write = written
-        return None if write.value == PACKED_NONE else _Contents(body, {actor: write.seq})
-    mark = marks.children.get(id)
-    if type(mark) is not RegisterStore or mark.more or mark.last is None:
-        return None
-    dot, _, raw = mark.last
-    return None if raw == PACKED_NONE else _Contents(mark, {doc.actors.names[dot & INDEX_MASK]: dot >> INDEX_BITS})
-
-
-def _record_of(doc: DocumentWriter, table: MapStore, id: str) -> _Contents | None:
-    paged = table.paged
-    body = None if paged is None else paged.encoded(id)
-    if body is not None and is_row(body):
-        seqs, lists = row_writers(body)
-        return _Contents(body, seqs, [_Insertion((field,), actor, seq, size) for field, actor, seq, size in lists])
-    record = table.children.get(id)
-    if type(record) is not MapStore or not any(map(_is_ordinary_register, record.children.values())):
-        return None  # it may not count as a record
-    insertions: list[_Insertion] = []
-    if not _collect_lists(doc, record, (), insertions):
-        return None
-    names = doc.actors.names
-    return _Contents(record, {names[dot & INDEX_MASK]: dot >> INDEX_BITS for dot in latest([record])}, insertions)
-
-
-def _is_ordinary_register(slot: Any) -> bool:
-    return type(slot) is RegisterStore and slot.last is not None and not slot.more and slot.last[1] not in WEAK_STAMPS
-
-
-def _collect_lists(doc: DocumentWriter, store: MapStore, above: tuple[str, ...], found: list[_Insertion]) -> bool:
-    """Add the lists in or below ``store``. Returns False if it has an object of which a delete may leave something."""
-    for field, slot in store.children.items():
-        if type(slot) is RegisterStore or type(slot) is SetStore:
-            continue
-        if type(slot) is MapStore:
-            if not _collect_lists(doc, slot, (*above, field), found):
-                return False
-        elif type(slot) is ListStore and (insertion := _only_insertion(doc, slot, (*above, field))):
-            found.append(insertion)
-        else:
-            return False
-    return True
-
-
-def _only_insertion(doc: DocumentWriter, store: ListStore, path: tuple[str, ...]) -> _Insertion | None:
-    """Return the insertion of a list that has only one, and no objects."""
-    if len(store.authors) != 1 or store.objects is not None:
-        return None
-    ((index, author),) = store.authors.items()
-    if author.has_gaps or [*author.runs()] != [(author.last, author.count, 1)]:
-        return None
-    return _Insertion(path, doc.actors.names[index], author.last, author.count)
+        yield _Record(fields, mark, item_marks)

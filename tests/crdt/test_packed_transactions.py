@@ -3,11 +3,12 @@
 from contextlib import suppress
 from dataclasses import dataclass
 from random import Random
+from typing import Annotated
 
 import msgspec
 import pytest
 
-from gossamer.crdt import Change, ChangeTooLarge, Document, InvalidBytes
+from gossamer.crdt import Change, ChangeTooLarge, Document, InvalidBytes, Text
 from gossamer.crdt.engine import paging
 from gossamer.crdt.engine.creations import RECORDS_MAX, Creations
 from gossamer.crdt.engine.parts import parts_of
@@ -45,6 +46,7 @@ class Customer:
 class Order:
     at: int
     stops: list[Address]
+    note: Annotated[str, Text]
 
 
 class Undone(Exception):
@@ -56,7 +58,9 @@ def random_record(rng, model):
         return random_sale(rng, model)
     address = Address(rng.choice("xé"), rng.choice([[], ["a", "b"]]))
     if model is Order:
-        return Order(rng.randrange(9), rng.choice([[], [address], [address, Address("y", ["c"])]]))
+        return Order(
+            rng.randrange(9), rng.choice([[], [address], [address, Address("y", ["c"])]]), rng.choice(["", "é😀"])
+        )
     return Customer(rng.randrange(9), address, rng.choice([set(), {"r", "s"}]))
 
 
