@@ -40,6 +40,8 @@ class _RealFile(NamedTuple):
 
 
 _files: dict[int, _RealFile] = {}  # those that are open for writing, by descriptor
+# The objects that the latest search has found for each of those, by its descriptor and path. SQLite's files have none.
+_searched: dict[tuple[int, str], list[ref[Any]]] = {}
 _is_outdated = False
 
 
@@ -58,10 +60,33 @@ def protect_open_files(*, is_new_world: bool) -> None:
     found = {number: file for number in all_descriptors() if (file := _writable_file(number)) is not None}
     _files.clear()
     _files.update(found)
-    if found:  # that is rare, and the search takes tens of milliseconds
-        for file in _file_objects():
-            with suppress(ValueError, OSError, AttributeError):  # it is closed, or has no descriptor
+    if not all(_is_protected(number, file.path) for number, file in found.items()):
+        _protect_objects()
+
+
+def _is_protected(number: int, path: str) -> bool:
+    """Whether it needs no new search, which takes a time in proportion to all objects of the process."""
+    references = _searched.get((number, path))
+    return references is not None and all(_descriptor_of(reference()) == number for reference in references)
+
+
+def _protect_objects() -> None:
+    _searched.clear()
+    _searched.update({(number, file.path): [] for number, file in _files.items()})
+    for file in _file_objects():
+        if (number := _descriptor_of(file)) in _files:
+            _searched[number, _files[number].path].append(ref(file))
+            with suppress(ValueError, OSError):  # its buffer cannot be flushed
                 _protect(file)
+
+
+def _descriptor_of(file: Any) -> int:
+    """Return -1 for None, and for a file object that is closed or has no descriptor."""
+    with suppress(ValueError, OSError, AttributeError):
+        raw = raw_of(file)
+        if type(raw) is io.FileIO:
+            return raw.fileno()
+    return -1
 
 
 def _writable_file(number: int) -> _RealFile | None:
@@ -107,9 +132,6 @@ def _file_objects() -> list[Any]:
 
 
 def _protect(file: Any) -> None:
-    raw = raw_of(file)
-    if type(raw) is not io.FileIO or raw.fileno() not in _files:
-        return
     if type(file) is io.TextIOWrapper:
         if not file.write_through:
             file.reconfigure(write_through=True)  # so each write reaches the buffer, also that of a ``csv.writer``

@@ -1,6 +1,7 @@
 """What the test has opened, such as by importing its app, lets no machine change a real file."""
 
 import csv
+import gc
 import logging
 import os
 import sqlite3
@@ -8,6 +9,7 @@ import sys
 from contextlib import ExitStack, closing
 from functools import partial
 from importlib import import_module
+from unittest import mock
 
 import pytest
 
@@ -54,6 +56,17 @@ def test_a_connection_of_the_test_reads_and_refuses_to_write(tmp_path, db, write
         on(world, machine(world, kind), program)
     assert rows == [(b"\0",), "no refusal so far"]
     assert (tmp_path / "db").read_bytes() == before
+
+
+def test_worlds_search_the_heap_only_for_a_new_file_object(tmp_path, db):
+    with mock.patch("gc.get_objects", wraps=gc.get_objects) as search:
+        for openings in (1, 2):  # the second has the same descriptor and path
+            with (tmp_path / "log").open("w") as log:
+                for _ in range(3):
+                    with pytest.raises(NotSimulated), World(seed=0) as world:
+                        on(world, world.host("a"), log.write, "text")
+            assert search.call_count == openings
+    assert (tmp_path / "log").read_text() == ""
 
 
 def test_a_connection_of_the_test_writes_to_a_shared_file(tmp_path, db):
