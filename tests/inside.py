@@ -308,3 +308,8 @@ def digest_of_catalog(catalog: Any) -> bytes:
 def transport_of(pooled: Any) -> Any:
     """The asyncio transport behind the node's end of a client's pooled connection."""
     return pooled._writer.transport
+
+
+def rows_of(table: Any) -> Any:
+    """The records of a table as plain values, with their index and constraints."""
+    return table._rows

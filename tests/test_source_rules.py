@@ -39,6 +39,7 @@ CORES = (
     "transport/discovery/mdns_core.py", "transport/timeouts.py", "transport/system/user_ids.py",
     "transport/link.py", "transport/bounded_dict.py", "transport/opening.py", "transport/dialing/*",
     "transport/config.py", "transport/spool.py", "transport/backoff.py", "transport/upkeep.py",
+    "transport/directories.py",
     "mesh/core/config.py", "mesh/base/state_config.py", "mesh/messaging/config.py", "mesh/messaging/topics/pattern.py",
     "mesh/messaging/topics/window.py", "mesh/base/errors.py", "mesh/base/messages.py",
     "mesh/migrations/stored_names.py", "mesh/base/dispatch.py", "mesh/base/node_names.py", "mesh/base/wire.py",

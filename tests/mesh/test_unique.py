@@ -18,6 +18,7 @@ from gossamer.crdt.tables import unique
 from gossamer.mesh.control import requests
 from gossamer.mesh.core.control_request import NoSuchRequest
 from gossamer.sim import World
+from tests import inside
 from tests.mesh.extensions.tasks.support import start
 from tests.mesh.test_client import connect
 
@@ -358,14 +359,15 @@ def test_a_wrong_argument_is_refused(wrong):
 
 def test_a_check_reads_only_the_records_with_its_values(users, monkeypatch):
     users.update({f"u{n}": User(f"e{n}", Team.RED, n) for n in range(2000)})
-    connection = users._rows.index().mirror.database.connection
+    connection = inside.rows_of(users).index().mirror.database.connection
     users["first"] = User("first", Team.RED, -1)
     steps = []
     connection.set_progress_handler(lambda: steps.append(None), 1)
     users["second"] = User("second", Team.RED, -2)
     assert len(steps) < 2000  # a scan of the team takes several for each record
     monkeypatch.setattr(unique, "unpack_record", None)
-    assert [constraint.duplicates(users._doc) for constraint in users._rows.unique] == [[]] * 4
+    rows = inside.rows_of(users)
+    assert [constraint.duplicates(rows.doc) for constraint in rows.unique] == [[]] * 4
 
 
 def test_a_fill_through_a_client_writes_all_or_nothing(world):

@@ -95,7 +95,7 @@ async def test_a_text_is_edited_in_an_editor(
         ("echo more >> $1; kill -9 $$", "the editor failed", True),
         ("exit 3", "the editor failed", False), ("rm $1", "deleted the file", False),
         ("printf '\\377\\376x' > $1", "not UTF-8 text", True),
-        ("head -c 3000000 /dev/zero | tr '\\0' x > $1", "split it", True),
+        ("head -c 3000000 /dev/zero | tr '\\0' x > $1", "at most 1048576 bytes", True),
     ],
 )  # fmt: skip
 @pytest.mark.posix

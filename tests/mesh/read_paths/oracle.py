@@ -131,6 +131,9 @@ class Probe(NamedTuple):
     summed: str | None
     columns: tuple[str, ...]
 
+    def without_strictness(self):
+        return self._replace(strict=False)
+
     @classmethod
     def drawn(cls, rng, version, ids):
         names = [it.name for it in version.fields]

@@ -139,7 +139,7 @@ class Shop:
         if not self.version.has_code:  # a command has only the model's outline
             outcome = self.workers.call(self._some_worker(), "command", self.data, probe)
             # Without --no-strict, it is as strict as the last of the workers' tables that the host has heard of.
-            allowed = [Oracle(it, self.stored).expected("command") for it in (probe, probe._replace(strict=False))]
+            allowed = [Oracle(it, self.stored).expected("command") for it in (probe, probe.without_strictness())]
             assert outcome in allowed, (probe, self.stored)
 
     def check_direct(self):
@@ -215,7 +215,7 @@ class Shop:
         self.check_all([Probe.drawn(self.rng, Version.drawn(self.rng), []) for _ in range(MODELS_MAX + 1)])
 
     def live(self):
-        probe = self._probe()._replace(strict=False)
+        probe = self._probe().without_strictness()
         call = self.rng.choice([*(self._in_directory() | self._elsewhere()).values()])
         call("follow", probe)
         rows = call("next_rows")
