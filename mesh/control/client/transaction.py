@@ -120,6 +120,7 @@ class Transaction:
             with self._memory.handling_refusals(self.space):
                 await self._held.begun()
         except Exception:
+            self.release()  # in a caller's thread, a signal handler may raise just after it has begun
             self._held = None
             raise
 
