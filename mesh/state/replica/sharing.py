@@ -1,7 +1,7 @@
 """Lets the other processes of a data directory read a space's tables from the file of its mirror (``mirror_token``).
 
-The rows are published when a reader asks, and after each write of a client, which will usually read next. Other writes
-only clear the token, so a space that nobody reads pays nothing.
+The rows are published when a reader asks, and after the next writes of clients, which will usually read again. Other
+writes only clear the token, so a space that nobody reads pays nothing.
 """
 
 from __future__ import annotations
@@ -17,6 +17,10 @@ if TYPE_CHECKING:
     from gossamer.crdt.tables.index import Index
     from gossamer.crdt.tables.mirror import Mirror
 
+# Publishing adds a third to the cost of a small write, and the node cannot see whether anybody reads the rows. After
+# this many writes it waits for a reader to ask again, which costs about as much as one write.
+PUBLISHED_WRITES = 32
+
 
 class Sharing:
     """The token of one space. ``files`` is None without a data directory."""
@@ -27,6 +31,7 @@ class Sharing:
         self._token: MirrorToken | None = None
         self._mirror: Mirror[Index] | None = None
         self._log_prefix = b""
+        self._writes_left = 0  # of ``PUBLISHED_WRITES``
         if files is not None:
             clear_token(files.token)
 
@@ -42,10 +47,18 @@ class Sharing:
         if self._token is None:
             self._token = MirrorToken(self._files.token, self._env.entropy(EPOCH_BYTES))
         self._mirror = index.mirror
+        self._writes_left = PUBLISHED_WRITES
         if index.key not in index.mirror.published:
             index.is_shared = True
             index.mirror.report_outdated()
         return self._token.epoch
+
+    def count_write(self) -> bool:
+        """Note a write of a client, and return whether to publish it."""
+        if not self._writes_left:
+            return False
+        self._writes_left -= 1
+        return True
 
     def publish(self, doc: Document) -> None:
         """Bring the shared rows up to date and set the token, unless that would have to wait."""

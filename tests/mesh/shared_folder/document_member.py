@@ -52,7 +52,7 @@ class DocumentMember:
         self.on_end = {}
         self.transaction = doc.transaction
         # A real member has a new prefix for each run. Here, a client's table never outlasts its document.
-        sharing = SimpleNamespace(log_prefix=b"log")
+        sharing = SimpleNamespace(log_prefix=b"log", count_write=lambda: False)
         statements = SimpleNamespace(models=SimpleNamespace(note_constraints=lambda constraints, is_own: None))
         self._indexes = SimpleNamespace(publish=lambda: None, sharing=sharing, statements=statements)
         self._replica = SimpleNamespace(writer=SimpleNamespace(gate=SimpleNamespace(wait=nothing)))

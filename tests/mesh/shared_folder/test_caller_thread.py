@@ -15,6 +15,7 @@ from gossamer.mesh.control.client import socket_pool
 from gossamer.mesh.control.pooled_session import PooledServerSession
 from gossamer.mesh.control.session import Channel, Kind
 from gossamer.mesh.shared_folder import _HOSTS
+from gossamer.mesh.state.replica import sharing
 from gossamer.transport.system import local_socket
 from tests import inside
 from tests.lan.lan import eventually
@@ -203,3 +204,21 @@ def test_the_end_of_a_client_frees_its_turn(tmp_path):
         finally:
             guest.stop()
         assert items["a"] == Item(1)
+
+
+def test_the_rows_are_published_only_while_somebody_reads_them(items, monkeypatch):
+    calls = []
+
+    def note(owner, name):
+        method = getattr(owner, name)
+        monkeypatch.setattr(owner, name, lambda *arguments: calls.append(name) or method(*arguments))
+
+    note(sharing.Sharing, "publish")
+    note(sharing.Sharing, "share")
+    for number in range(2 * sharing.PUBLISHED_WRITES):
+        items["a"] = Item(number)
+    assert calls == ["publish"] * sharing.PUBLISHED_WRITES
+    for number in range(2 * sharing.PUBLISHED_WRITES):
+        items["a"] = Item(-number)
+        assert items["a"] == Item(-number)
+    assert calls.count("share") == 2
