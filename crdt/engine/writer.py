@@ -49,6 +49,8 @@ from gossamer.crdt.types.register import RegisterStore, Write, Written, assign, 
 
 CAUSES_FEW = 32  # with more pending dependencies, ``bundle_causes`` writes a change. This many take 2 KB in a mesh
 NAMES_UNCHECKED = 512  # a change with one value that refers to no more actors than this cannot be too large
+# A smaller transaction gains little from ``Parts``. Without them, it also reaches a member of 0.8 that was not met yet.
+PARTS_OPS_MIN = 1024
 OPS_UNCHECKED = 4096  # a transaction checks its size at this many operations, and then whenever they have doubled
 
 
@@ -655,7 +657,8 @@ class Transaction:
         ops: Sequence[Any] = tuple(self._ops)
         if self._tables and Creations in map(type, ops):
             ops = combined(joined(ops))
-            if not doc.may_pack or (type(ops) is Parts and doc.has_older_replicas()):
+            is_new_form = type(ops) is Parts
+            if not doc.may_pack or (is_new_form and (len(ops) < PARTS_OPS_MIN or doc.has_older_replicas())):
                 ops = tuple(ops)
         return doc._change(ops, doc._clock[doc.index] + 1, self._stamp)
 

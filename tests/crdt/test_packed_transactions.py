@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from gossamer.crdt import Change, ChangeTooLarge, Document, InvalidBytes, Text
-from gossamer.crdt.engine import paging
+from gossamer.crdt.engine import paging, writer
 from gossamer.crdt.engine.creations import RECORDS_MAX, Creations
 from gossamer.crdt.engine.parts import parts_of
 from gossamer.crdt.engine.rebase import Rebase
@@ -27,6 +27,11 @@ from tests.crdt.test_rows import (
 )
 
 pytestmark = pytest.mark.usefixtures("small_blocks")
+
+
+@pytest.fixture(autouse=True)
+def small_transactions_are_packed(monkeypatch):
+    monkeypatch.setattr(writer, "PARTS_OPS_MIN", 0)
 
 
 @dataclass
@@ -192,10 +197,13 @@ def test_a_record_that_the_program_changes_after_its_put_is_sent_as_it_was():
     assert [record.extra for record in other.table("t", LooseSale).values()] == 3 * [{"a": [1]}]
 
 
-def test_beside_a_replica_of_0_8_only_a_single_creation_is_packed():
+@pytest.mark.parametrize("is_known", [True, False])
+def test_beside_a_replica_of_0_8_only_a_single_creation_is_packed(monkeypatch, is_known):
     log = []
     doc = packing_document("ann", log, {})
-    doc.has_older_replicas = lambda: True
+    doc.has_older_replicas = lambda: is_known
+    if not is_known:
+        monkeypatch.undo()  # so the transaction counts as small
     for keys in ("t", "uv"):
         with doc.transaction():
             for key in keys:
