@@ -81,9 +81,12 @@ class _TurnRequest(ControlRequest, frozen=True, kw_only=True):
             now_ms = clients_of(node).context._env.now() // MILLISECOND
             return [token, node.name, "", 0, max(now_ms, 0) << LOGICAL_BITS]
         async with opened(node, self.space, self.after) as space:
+            writer = space._replica.writer
             with suppress(SpaceReadOnly):  # its own commit reports that, unless it frees the disk
-                await space.flush()
-            await space._replica.writer.gate.wait()
+                writer.check_home()
+                if not writer.is_flushed:  # even an empty flush waits for the disk's thread
+                    await space.flush()
+            await writer.gate.wait()
             space._indexes.publish()
             doc = space._doc
             return [token, space._name_of(doc.actor), doc.actor, doc._count(doc.actor), doc.hlc.tick()]

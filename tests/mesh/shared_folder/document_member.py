@@ -55,7 +55,8 @@ class DocumentMember:
         sharing = SimpleNamespace(log_prefix=b"log", count_write=lambda: False)
         statements = SimpleNamespace(models=SimpleNamespace(note_constraints=lambda constraints, is_own: None))
         self._indexes = SimpleNamespace(publish=lambda: None, sharing=sharing, statements=statements)
-        self._replica = SimpleNamespace(writer=SimpleNamespace(gate=SimpleNamespace(wait=nothing)))
+        writer = SimpleNamespace(gate=SimpleNamespace(wait=nothing), check_home=lambda: None, is_flushed=True)
+        self._replica = SimpleNamespace(writer=writer)
         spaces = SimpleNamespace(receipts=None)
         clients = SimpleNamespace(turns=Turns(self.env, None), has_taken_over=False)
         self._node = SimpleNamespace(

@@ -15,6 +15,7 @@ from gossamer.mesh.control.client import socket_pool
 from gossamer.mesh.control.pooled_session import PooledServerSession
 from gossamer.mesh.control.session import Channel, Kind
 from gossamer.mesh.shared_folder import _HOSTS
+from gossamer.mesh.state.disk.sqlite import SqliteStorage
 from gossamer.mesh.state.replica import sharing
 from gossamer.transport.system import local_socket
 from tests import inside
@@ -222,3 +223,17 @@ def test_the_rows_are_published_only_while_somebody_reads_them(items, monkeypatc
         items["a"] = Item(-number)
         assert items["a"] == Item(-number)
     assert calls.count("share") == 2
+
+
+def test_an_edit_makes_no_empty_commit(items, monkeypatch):
+    commit = SqliteStorage.commit
+    sizes = []
+
+    def note_size(storage, puts, deletes=()):
+        sizes.append(len(puts) + len(deletes))
+        commit(storage, puts, deletes)
+
+    monkeypatch.setattr(SqliteStorage, "commit", note_size)
+    for _ in range(20):
+        increment(items)
+    assert sizes.count(0) < 10  # a turn still waits for the node's other records, such as those of its start

@@ -429,6 +429,13 @@ class LogWriter:
         self._stop()
         self.fail_flushes(over)
 
+    @property
+    def is_flushed(self) -> bool:
+        """Whether ``flush`` has nothing to wait for, and no fault to report."""
+        journal = self._services.journal
+        is_saved = not self._batcher.items and self.own.saved.seq == self.own.head.seq
+        return is_saved and journal.is_idle and journal.fault is None and self._admission.fault is None
+
     async def flush(self) -> None:
         """Wait until all local writes so far are on disk. Raises ``SpaceReadOnly`` if they were undone."""
         self.check_home()
