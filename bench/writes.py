@@ -114,10 +114,10 @@ def single_writes(sides: Sides, size: int) -> Iterator[Line]:
 
     count = min(max(size // 100, 50), 500)
     turns = [[sides.new_orders(1) for _ in range(count)] for _ in range(TURNS)]
-    is_remote = sides.place == "join"
-    yield sides.compare("insert", None if is_remote else 6, our_insert, sides.lite.insert, turns)
+    is_local_client = sides.place in ("host", "guest")
+    yield sides.compare("insert", 6 if is_local_client else None, our_insert, sides.lite.insert, turns)
     ids = [[id for order in turn for id in order] for turn in turns]
-    yield sides.compare("update", None if is_remote else 8, our_update, their_update, ids)
+    yield sides.compare("update", 8 if is_local_client else None, our_update, their_update, ids)
 
 
 def batches(sides: Sides, model: type, size: int) -> Iterator[Line]:
