@@ -313,3 +313,8 @@ def transport_of(pooled: Any) -> Any:
 def rows_of(table: Any) -> Any:
     """The records of a table as plain values, with their index and constraints."""
     return table._rows
+
+
+def stores_of(doc: Any) -> Any:
+    """The objects at the top of a document, also the hidden and the empty ones."""
+    return doc._root.children

@@ -25,6 +25,7 @@ from tests.crdt.test_rows import (
     random_sale,
     spelled_out,
 )
+from tests.inside import rows_of, stores_of
 
 pytestmark = pytest.mark.usefixtures("small_blocks")
 
@@ -94,7 +95,7 @@ def write_block(doc, model, rng, expected, depth=0):
                 for id in some:
                     del table[id], records[id]
             elif act == 6:
-                table._rows.delete_all(some)
+                rows_of(table).delete_all(some)
                 inside[key] = {id: record for id, record in records.items() if id not in some}
             elif act == 7 and depth < 2:
                 inside = write_block(doc, model, rng, inside, depth + 1)
@@ -168,7 +169,7 @@ def test_a_loop_of_puts_is_encoded_like_one_update():
     (looped,), (updated,) = logs
     assert looped == updated
     assert [len(part.packed.ids) for part in parts_of(Change.decode(looped.encode()).ops)] == [RECORDS_MAX, 9]
-    assert looping._root.children["t"].paged.encoded("0100") is not None
+    assert stores_of(looping)["t"].paged.encoded("0100") is not None
 
 
 def test_a_loop_of_large_puts_stays_within_the_limits_of_a_reader():
@@ -221,7 +222,7 @@ def test_an_endless_loop_of_puts_is_stopped_and_undone():
         for number in range(10_000):
             table[str(number)] = Sale("x" * 2000, number, None)
     assert number < 5000
-    assert not log and not doc._root.children
+    assert not log and not stores_of(doc)
 
 
 CREATION = (109, "t", ["a"], b"", ["1"], [[1]])

@@ -435,7 +435,7 @@ async def test_the_file_of_an_index_shrinks_when_its_table_is_cleared(tmp_path, 
         return sum(file.stat().st_size for file in tmp_path.glob("indexes/*/*"))
 
     async with node_in(tmp_path) as node:
-        sales_in(node.space()).update({f"{id:>200}": sale for id, sale in some_sales(range(300)).items()})
+        sales_in(node.space()).update({f"{id:>200}": sale for id, sale in some_sales(range(600)).items()})
         await settled(node)
     full = size()
     async with node_in(tmp_path) as node:
