@@ -38,6 +38,10 @@ _QUOTES = "Double quotes enclose a name, so write a string in single quotes"
 Fields = Mapping[str, tuple[str, ...]]  # the names of the fields, by the key of their table
 
 
+class MirrorDamaged(Exception):
+    """The file of the mirror is damaged."""
+
+
 class Checked(NamedTuple):
     """A statement that may run. It reads ``tables``, and a value in it has at most ``value_bytes_max``."""
 

@@ -25,7 +25,7 @@ from gossamer.crdt.tables.query import Query
 from gossamer.crdt.tables.searches import Fetch, NotCurrent, Search, Steps, run_steps
 from gossamer.crdt.tables.sql_functions import add_functions
 from gossamer.crdt.tables.sql_tables import Column, TableModel, columns_of
-from gossamer.crdt.tables.statement import Checked, open_table_functions, reason_of, restrict, view
+from gossamer.crdt.tables.statement import Checked, MirrorDamaged, open_table_functions, reason_of, restrict, view
 from gossamer.crdt.tables.table_reader import Overlay, TableReader
 from gossamer.crdt.tables.unfit import query_error
 
@@ -43,10 +43,6 @@ _NO_LIMIT = (1 << 31) - 1  # SQLite lowers it to its own
 _DAMAGE = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
 
 Result: TypeAlias = tuple[tuple[str, ...], list[tuple[Cell, ...]]]  # the names of the columns, and the rows
-
-
-class MirrorDamaged(Exception):
-    """The file of the mirror is damaged."""
 
 
 class SqlTable(NamedTuple):

@@ -234,7 +234,8 @@ class Statements:
         self, opened: Mapping[str, TableModel]
     ) -> AsyncGenerator[CopyPlan | tuple[str, list[tuple[Cell, ...]]], None]:
         """For a client that has ``opened`` these tables: yield the plan of a copy, and then its rows in batches."""
-        from gossamer.crdt.tables.statement_run import MirrorDamaged, read_table
+        from gossamer.crdt.tables.statement import MirrorDamaged
+        from gossamer.crdt.tables.statement_run import read_table
 
         job = _Job(is_repeat=True)  # so that slow clients leave a slot to statements
         job.outcome.cancel()  # it has no thread
@@ -313,7 +314,7 @@ class Statements:
     # -- steps of both -------------------------------------------------------------------------------------------------
 
     async def _retry_after_damage(self, attempt: Callable[[], Awaitable[T]]) -> T:
-        from gossamer.crdt.tables.statement_run import MirrorDamaged
+        from gossamer.crdt.tables.statement import MirrorDamaged
 
         try:
             return await attempt()
