@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
-from contextlib import AbstractAsyncContextManager, AsyncContextDecorator, AsyncExitStack
-from typing import Any
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from functools import wraps
+from typing import Any, ParamSpec, TypeVar
 
 from gossamer.mesh.base.blocks import Block, enter_block
 from gossamer.mesh.extensions.agents.waiting import current_holder
 
+P = ParamSpec("P")
+T = TypeVar("T")
 
-class Hold(AsyncContextDecorator):
+
+class Hold:
     """One block of the quota ``key``. ``use`` takes its units, and frees them at its exit."""
 
     def __init__(
@@ -24,8 +28,15 @@ class Hold(AsyncContextDecorator):
         self.spawn = spawn
         self._exits = AsyncExitStack()
 
-    def _recreate_cm(self) -> Hold:
-        return Hold(self.key, self.use, self.spawn)
+    def __call__(self, function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
+        """Hold the units during each call. ``contextlib`` of Python 3.15 would not await a plain function's result."""
+
+        @wraps(function)
+        async def holding(*args: P.args, **kwargs: P.kwargs) -> T:
+            async with Hold(self.key, self.use, self.spawn):
+                return await function(*args, **kwargs)
+
+        return holding
 
     async def __aenter__(self) -> None:
         await self._enter_block(enter_block())
