@@ -54,7 +54,15 @@ READS: dict[str, tuple[Use, Any]] = {  # each with its result
     "deleted": (lambda notes: notes.deleted(), {}),
     "watch": (begin_watch, None),
 }
+
+
+async def add_page(notes: ClientTable[Note]) -> None:
+    async with notes.edit("tea") as note:
+        note.pages += 1
+
+
 WRITES: dict[str, Use] = {  # in an order in which each one changes the table
+    "edit": add_page,
     "add": lambda notes: notes.add(COFFEE),
     "put": lambda notes: notes.put("put", COFFEE),
     "update": lambda notes: notes.update({"updated": COFFEE}),
@@ -158,7 +166,7 @@ def office() -> Iterator[Office]:
 
 
 def test_these_tests_use_each_method_of_a_table() -> None:
-    assert {name for name in vars(ClientTable) if not name.startswith("_")} == {*READS, *WRITES, *TRASH_WRITES, "fill"}
+    assert {name for name in dir(ClientTable) if not name.startswith("_")} == {*READS, *WRITES, *TRASH_WRITES, "fill"}
 
 
 def test_a_reader_reads_queries_and_watches(office: Office) -> None:

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from gossamer import InvalidValue
-from gossamer.crdt.tables import statement
+from gossamer.crdt.tables import statement_run
 from gossamer.sim import World
 from gossamer.transport.base import SECOND
 from tests import inside
@@ -23,13 +23,13 @@ from tests.mesh.test_client_tables import Product, Shop
 def runs(monkeypatch):
     """The times at which SQLite was given a statement, in a simulated world."""
     times = []
-    run = statement.run
+    run = statement_run.run
 
     def noting(*arguments):
         times.append(asyncio.get_running_loop().time())
         return run(*arguments)
 
-    monkeypatch.setattr(statement, "run", noting)
+    monkeypatch.setattr(statement_run, "run", noting)
     return times
 
 
