@@ -174,6 +174,27 @@ def tally(card):
     return card.weight + card.votes + sum(item.count for item in (*card.items, *card.stock.values()))
 
 
+STORES = {
+    "assignment": lambda cards, card, base: cards.__setitem__("c", card),
+    "update": lambda cards, card, base: cards.update({"c": card}),
+    "save": lambda cards, card, base: cards.save("c", card, base=base),
+}
+
+
+@pytest.mark.parametrize("store", STORES)
+def test_storing_the_record_of_an_edit_inside_it_counts_each_change_once(store):
+    for first in CHANGES.values():
+        for second in (lambda card: None, *CHANGES.values()):
+            doc, cards = table_of("a")
+            cards["c"] = Card("", items=[Item("a", 0, "a"), Item("b", 0, "b")], stock={"k": Item("k", 0, "k")})
+            with cards.edit("c") as card:
+                first(card)
+                STORES[store](doc.table("cards", Card), card, cards["c"])
+                second(card)
+                doc.table("copies", Card)["c"] = card
+            assert cards["c"] == card
+
+
 @pytest.mark.parametrize("inner", CHANGES)
 def test_nested_edits_of_one_record_both_count_or_the_outer_one_is_refused(inner):
     for outer, change in CHANGES.items():

@@ -6,6 +6,7 @@ from typing import Any
 
 from gossamer.crdt.core.value import check_key
 from gossamer.crdt.tables.change import Record
+from gossamer.crdt.tables.edited_records import note_stored
 from gossamer.crdt.tables.versions import saved_versions
 from gossamer.mesh.control.client.blocks import Block
 from gossamer.mesh.control.client.table import ClientTable
@@ -33,12 +34,14 @@ class ClientBatch:
         table = self._usable(table)
         plain = table._model.checked_as(id, record)
         self._block.note(TableWrite(table, BatchPut(0, id, plain)))
+        note_stored(table, {id: record}, {id: plain})
 
     def save(self, table: ClientTable[Record], id: str, record: Record, *, base: Record) -> None:
         """Write what differs between ``base`` and ``record``. See ``Table.save``."""
         table = self._usable(table)
         old, new = saved_versions(table._model, id, base, record)
         self._block.note(TableWrite(table, BatchSave(0, id, old, new)))
+        note_stored(table, {id: record}, {id: new})
 
     def delete(self, table: ClientTable[Any], id: str) -> None:
         """Delete the record ``id``."""

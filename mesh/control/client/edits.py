@@ -8,12 +8,14 @@ from typing import TYPE_CHECKING, Any, Generic
 
 from gossamer.crdt.core.value import Value
 from gossamer.crdt.tables.change import Record
+from gossamer.crdt.tables.edited_records import EditedRecord
 from gossamer.crdt.tables.edits import kept_items
 from gossamer.crdt.tables.model import Sources
+from gossamer.crdt.tables.reading import ABSENT
 from gossamer.mesh.control.client.blocks import Block
 from gossamer.mesh.control.client.table_reads import may_be_id
 from gossamer.mesh.control.client.transaction import TableWrite
-from gossamer.mesh.control.table_requests import EditDetails
+from gossamer.mesh.control.table_requests import BatchSave, EditDetails
 from gossamer.mesh.control.turn_requests import BatchEdit
 
 if TYPE_CHECKING:
@@ -44,7 +46,7 @@ def blocking_edit(table: ClientTable[Record], id: str, do: Callable[..., Any]) -
             do(table._save_edit_without_turn, write)
 
 
-def _note(block: Block, table: ClientTable[Any], write: BatchEdit) -> bool:
+def _note(block: Block, table: ClientTable[Any], write: BatchEdit | BatchSave) -> bool:
     """Leave ``write`` to the end of the block, which rehearses it only if a read may follow."""
     if block.transaction.is_refused:
         return False
@@ -70,10 +72,13 @@ class _Copy(Generic[Record]):
         self._sources: Sources = {}
         self.record = table._record(id, self._read)
         self._old = self._model.plain(self.record, self._sources)
+        self._edited = EditedRecord(table, id, self.record)
 
-    def write(self) -> BatchEdit:
+    def write(self) -> BatchEdit | BatchSave:
         """Raises ``InvalidValue``."""
         old = self._old
         new = self._model.checked_as(self._id, self.record, self._sources, lambda: old)
+        if self._edited.stored is not ABSENT:
+            return BatchSave(0, self._id, self._edited.stored, new)
         kept = kept_items(self._model.shape, old, new, self._sources)
         return BatchEdit(0, self._id, old, new, EditDetails(self._read, kept, *self._names))
