@@ -238,8 +238,9 @@ def from_content(content: Any) -> Part:
 def _decoded(text: str) -> bytes:
     """Read base64 in either alphabet, with or without padding and line breaks, or a ``data:`` URI that has it."""
     digits = "".join(re.sub(r"^data:[^,]*;base64,", "", text).split()).rstrip("=")
+    standard = digits.replace("-", "+").replace("_", "/")
     try:
-        return base64.b64decode(digits + "=" * (-len(digits) % 4), altchars=b"-_", validate=True)
+        return base64.b64decode(standard + "=" * (-len(standard) % 4), validate=True)
     except ValueError:
         raise ValueError(f"the tool has run, but has sent a file that is not base64: {text!r:.80}") from None
 

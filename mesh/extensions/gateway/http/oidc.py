@@ -102,7 +102,7 @@ class Oidc(IssuedTokens):
         for each in fitting[:TRIED_MAX]:
             try:
                 claims: dict[str, Any] = jwt.decode(
-                    token, jwt.PyJWK(each, algorithm).key, algorithms=[algorithm], audience=self._audience,
+                    token, jwt.PyJWK(each, algorithm), algorithms=[algorithm], audience=self._audience,
                     leeway=LEEWAY_S, options={"require": ["exp", "iss", "aud", self._claim]},
                 )  # fmt: skip
             except (jwt.InvalidSignatureError, jwt.InvalidKeyError, jwt.PyJWKError, ValueError, TypeError):
