@@ -67,8 +67,8 @@ NO_SUBPROCESS = (
 NO_FORK = (
     "fork is not simulated, since a subprocess would escape the simulation. On a host, start "
     "children with subprocess, or with the method 'spawn' of multiprocessing. For gunicorn, serve the app with "
-    "waitress or uvicorn; for Celery, pass --pool=solo; for rq, pass --worker-class=rq.SimpleWorker. dramatiq "
-    "runs unchanged"
+    "uvicorn, or waitress with --asyncore-use-poll; for Celery, pass --pool=solo; for rq, pass "
+    "--worker-class=rq.SimpleWorker. dramatiq runs unchanged"
 )
 
 # The owner, name and error message of each function that is refused while a world runs.

@@ -68,7 +68,7 @@ STACKS = {
     "tortoise": Stack("tortoise", served("uvicorn app:app --host=0.0.0.0")),
     "trio": Stack("trio", scripts("server", "client")),
     "uvicorn": Stack("uvicorn", served("uvicorn app:app --host=0.0.0.0 --workers=2"), program="workers"),
-    "waitress": Stack("waitress", served("waitress --port=8000 app:app")),
+    "waitress": Stack("waitress", served("waitress --port=8000 --asyncore-use-poll app:app")),
     **{name: Stack(name, partial(on_redis, command)) for name, command in WORKERS.items()},
     "flask": Stack("flask", scripts("server", "client")),
     # Its import takes half a second at each start, and the program does not use the client in its globals.
