@@ -221,6 +221,8 @@ class ShareTable(IndexRead, frozen=True, tag="table-share"):
     The response is the name of the space's stream and the epoch of its file, or else whether to ask again next time.
     """
 
+    is_new = True
+
     unusable: tuple[int, int] | None = None
 
     async def answer(self, node: CoreNode) -> Any:
