@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable
 from contextlib import suppress
+from decimal import Decimal
 
 import msgspec
 
@@ -41,6 +42,10 @@ def respell(doc: DocumentWriter, shape: Shape, old: Value, new: Value, now: Valu
     if is_respelled(shape, old, now) and repr(_typed(shape, old)) != repr(_typed(shape, new)):
         with doc.weakly(max(doc.hlc.weak(), EXPANDED_STAMP)):
             write()
+
+
+def is_number(shape: Shape, value: Value) -> bool:
+    return type(_typed(shape, value)) in (int, float, Decimal)
 
 
 def _typed(shape: Shape, value: Value) -> object:

@@ -16,7 +16,7 @@ from gossamer.crdt.core.value import Value
 from gossamer.crdt.engine.change import CHANGE_BYTES_MAX, LARGE_CHANGE_BYTES_MAX
 from gossamer.crdt.tables.edits import is_same
 from gossamer.crdt.tables.expiry import timed_id
-from gossamer.crdt.tables.lost_updates import edit_refusal, overlaps
+from gossamer.crdt.tables.lost_updates import edit_refusal, overlaps_in_number
 from gossamer.crdt.tables.reading import ABSENT
 from gossamer.crdt.tables.rows import View
 from gossamer.crdt.tables.table_reader import NOTHING_WRITTEN, Written
@@ -279,10 +279,10 @@ def _ids_by_table(writes: Iterable[TableWrite]) -> dict[ClientTable[Any], dict[s
 
 
 def _undoes(table: ClientTable[Any], write: BatchEdit, written: Value) -> bool:
-    """Whether an edit changes a value that its transaction has ``written`` since the edit read the record."""
+    """Whether an edit changes a number that its transaction has ``written`` since the edit read the record."""
     if type(written) is not dict or is_same(written, write.edit.read):
         return False
-    return overlaps(table._model.shape, write.base, table._model.normalised(written), write.record)
+    return overlaps_in_number(table._model.shape, write.base, table._model.normalised(written), write.record)
 
 
 def _result_of(table: ClientTable[Any], write: BlockWrite, before: Value) -> Value:
