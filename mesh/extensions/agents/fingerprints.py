@@ -132,8 +132,8 @@ def _describe(node: ast.AST) -> str:
         if isinstance(node, ast.JoinedStr):
             value = [part for part in value if not _is_empty_text(part)]
         items = value if isinstance(value, list) else [value]
-        # Later versions add fields, which are empty in code that the earlier ones can read.
-        if value is not None and items:
+        # Later versions add fields, which are empty or 0 in code that the earlier ones can read.
+        if value is not None and items and (name, value) != ("is_lazy", 0):
             fields.append((name, [type(item).__name__ if isinstance(item, ast.AST) else item for item in items]))
     return ascii((type(node).__name__, fields))
 

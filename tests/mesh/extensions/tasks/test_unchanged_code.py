@@ -41,6 +41,7 @@ def test_a_fingerprint_has_no_comment_and_no_setting(tmp_path: Path) -> None:
     source = "def make(a, b):\n    def order(folder=a): return f'{b!r:>{9}}', b\n    return order\n"
     plain = tree(source, "/srv/a", {"relay": "a", "port": 1})
     assert plain.hex() == "1627c341806c33ef"  # the same in each version of Python
+    assert tree(f"import os\nfrom os import path\n{source}", "/srv/a", 1).hex() == "21fd24ddda842512"
     assert plain == tree(f"# a comment\n\n{source}", Path("/srv/b"), {"relay": None, "port": 1})
     assert plain != tree(source, "/srv/a", {"relay": "a", "port": 2})
     assert plain != tree(source.replace("9", "8"), "/srv/a", {"relay": "a", "port": 1})
