@@ -42,10 +42,10 @@ help:
 	echo "make durations         times all tests, and chooses the fast ones anew"
 	echo "make constraints       pins new dependencies in constraints.txt, with uv; UPGRADE=1 also raises the others"
 	echo "make soak              the long tests of TESTS=…, each for SECONDS_EACH=120 with new seeds; some need root"
-	echo "make fuzz              fuzzes the parsers for FUZZ_SECONDS=600 (Linux on x86-64)"
+	echo "make fuzz              fuzzes the parsers for FUZZ_SECONDS=600 (Linux on x86-64; atheris needs PYTHON=python3.14 VENV=.venv-3.14)"
 	echo "make lint              ruff and mypy"
 	echo "make docs              the manual and the API reference, as a site in site/"
-	echo "make bench             measurements, each beside its reference"
+	echo "make bench             measurements, each beside its reference (Ray needs PYTHON=python3.14 VENV=.venv-3.14)"
 	echo "make performance       writes docs/reference/performance.md from one run; about an hour on an idle Linux machine"
 
 demo: $(READY)
