@@ -30,7 +30,7 @@ _NO_SIGPIPE = getattr(socket, "MSG_NOSIGNAL", 0)  # a program may have restored 
 class SocketPool:
     """The connections that extend ``session``, which the node knows by ``key``. Any thread may use it.
 
-    Each is idle, abandoned, or in use by one caller. Whoever removes it from a list owns it.
+    Each is idle, abandoned, or in use by one caller. The thread that removes it from a list owns it.
     """
 
     def __init__(self, data: Callable[[], Path], session: Session, key: bytes) -> None:
