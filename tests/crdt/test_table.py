@@ -2,6 +2,7 @@
 
 from collections import Counter as Tally
 from contextlib import nullcontext
+from copy import deepcopy
 from dataclasses import asdict, dataclass, field, make_dataclass
 from decimal import Decimal
 from itertools import count, permutations
@@ -193,6 +194,17 @@ def test_storing_the_record_of_an_edit_inside_it_counts_each_change_once(store):
                 second(card)
                 doc.table("copies", Card)["c"] = card
             assert cards["c"] == card
+
+
+@pytest.mark.parametrize("store", STORES)
+def test_storing_a_copy_of_the_record_of_an_edit_never_counts_a_change_twice(store):
+    for change in CHANGES.values():
+        _, cards = table_of("a")
+        cards["c"] = Card("", items=[Item("a", 0, "a"), Item("b", 0, "b")], stock={"k": Item("k", 0, "k")})
+        with pytest.raises(InvalidValue, match="`edit` was open"), cards.edit("c") as card:
+            change(card)
+            STORES[store](cards, deepcopy(card), cards["c"])
+        assert tally(cards["c"]) in (0, 1)  # a client undoes the whole block
 
 
 @pytest.mark.parametrize("inner", CHANGES)

@@ -67,6 +67,7 @@ class _Copy(Generic[Record]):
         if not found:
             raise KeyError(id)
         self._model = table._model
+        self._key = table._key
         self._id = id
         self._read, *self._names = found
         self._sources: Sources = {}
@@ -80,5 +81,6 @@ class _Copy(Generic[Record]):
         new = self._model.checked_as(self._id, self.record, self._sources, lambda: old)
         if self._edited.stored is not ABSENT:
             return BatchSave(0, self._id, self._edited.stored, new)
+        self._edited.refuse_repeat(self._key, self._model.shape, old, new)
         kept = kept_items(self._model.shape, old, new, self._sources)
         return BatchEdit(0, self._id, old, new, EditDetails(self._read, kept, *self._names))
