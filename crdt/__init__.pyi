@@ -12,7 +12,7 @@ from gossamer.crdt.core.value import (DEPTH_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX,
 from gossamer.crdt.document import (Document)
 from gossamer.crdt.engine.change import (CHANGE_BYTES_MAX, Change, Item)
 from gossamer.crdt.engine.events import (Conflict, Event, fold)
-from gossamer.crdt.engine.writer import (Transaction)
+from gossamer.crdt.engine.transaction import (Transaction)
 from gossamer.crdt.export.restore import (Restored)
 from gossamer.crdt.tables.change import (FieldChange, RecordChange)
 from gossamer.crdt.tables.query import (Range)

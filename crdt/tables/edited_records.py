@@ -16,7 +16,6 @@ from gossamer.crdt.tables.edits import is_same
 from gossamer.crdt.tables.reading import ABSENT
 from gossamer.crdt.tables.shape import Shape
 
-
 # By table, record id and object. None stands for any other object, and leads to the latest edit.
 _OPEN: WeakValueDictionary[tuple[Hashable, str, int | None], EditedRecord] = WeakValueDictionary()
 

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from gossamer.crdt import Change, ChangeTooLarge, Document, InvalidBytes, Text
-from gossamer.crdt.engine import paging, writer
+from gossamer.crdt.engine import paging, transaction
 from gossamer.crdt.engine.creations import RECORDS_MAX, Creations
 from gossamer.crdt.engine.parts import parts_of
 from gossamer.crdt.engine.rebase import Rebase
@@ -32,7 +32,7 @@ pytestmark = pytest.mark.usefixtures("small_blocks")
 
 @pytest.fixture(autouse=True)
 def small_transactions_are_packed(monkeypatch):
-    monkeypatch.setattr(writer, "PARTS_OPS_MIN", 0)
+    monkeypatch.setattr(transaction, "PARTS_OPS_MIN", 0)
 
 
 @dataclass

@@ -14,7 +14,7 @@ from gossamer.crdt import Change, Counter, CrdtError, Document, Text
 from gossamer.crdt.core.blocks import LIVE, NOTABLE, Block, converted, entries_in, position_of
 from gossamer.crdt.core.marks import RECORDS, TABLE_MARKS
 from gossamer.crdt.core.value import pack
-from gossamer.crdt.engine import paging, writer
+from gossamer.crdt.engine import paging, transaction
 from gossamer.crdt.engine.entries import EntryEncoder
 from gossamer.crdt.engine.new_entries import created_in
 from gossamer.crdt.engine.paging import Checkpoint, MapPath
@@ -99,7 +99,7 @@ def reached() -> tuple[Snapshot, tuple[bytes, ...]]:
     for first, count in ((10, 1), (11, 3), (20, 6)):
         ann.table("t", Sale).update(_sales(first, count))
     ann.table("other", Sale).update(_sales(0, 2))
-    with mock.patch.object(writer, "PARTS_OPS_MIN", 0), ann.transaction():
+    with mock.patch.object(transaction, "PARTS_OPS_MIN", 0), ann.transaction():
         sales = ann.table("t", Sale)
         sales.update(_sales(30, 3))
         del sales["31"], sales["2"]
