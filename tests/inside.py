@@ -3,7 +3,6 @@ file alone: ``inside.outbox(node)`` is the outbox of a node, wherever it lies.""
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -30,19 +29,6 @@ def receive(component: Component, sender: NodeId, message: LinkMessage) -> Any:
 def send(node: Any, to: NodeId, message: LinkMessage) -> bool:
     """Send any message over the link from ``node``, also one that no correct node sends."""
     return bool(runtime(node)._send(to, message))
-
-
-def on_last_neighbour_lost(node: Any, callback: Callable[[], object]) -> None:
-    """Call ``callback`` whenever ``node`` is left without a neighbour, however briefly."""
-    links = runtime(node).links
-    original = links._on_neighbour_lost
-
-    def on_lost(cause: str, heard_at: int) -> None:
-        original(cause, heard_at)
-        if not links._neighbours:
-            callback()
-
-    links._on_neighbour_lost = on_lost
 
 
 def put(thing: object, **values: Any) -> None:

@@ -6,22 +6,19 @@ import asyncio
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import partial
 from typing import Any
 
 import pytest
 
-from gossamer import AnswerLost, Node, NotReached
+from gossamer import AnswerLost, Node
 from gossamer.mesh.core.config import NodeConfig
 from gossamer.mesh.protocol.hyparview import HyParViewConfig
 from gossamer.mesh.protocol.stack import StackConfig
 from gossamer.mesh.protocol.swim import SwimConfig
 from gossamer.sim.extensions.tasks.scenarios.size import is_one_mesh
 from gossamer.sim.node import SimNode
-from gossamer.sim.running import NodeFailed
 from gossamer.sim.world import World
 from gossamer.transport.config import DialerConfig
-from tests import inside
 
 FEW_LINKS = StackConfig(
     hyparview=HyParViewConfig(full_members_max=3, active_min=3, active_max=3, links_max=4),
@@ -30,7 +27,6 @@ FEW_LINKS = StackConfig(
 SEEDS = [0, *(pytest.param(each, marks=pytest.mark.soak) for each in range(1, 12))]
 ONE_CACHED = {"cached_links": 1}
 FIVE_OPEN = {"cached_links": 1, "open_links_max": 5}
-ISOLATED = "with three neighbours each, a join can leave a node without any for a moment, and it then cannot relay"
 
 
 @contextmanager
@@ -84,11 +80,9 @@ def test_a_link_on_demand_is_outside_the_overlay_costs_nothing_while_idle_and_en
         assert cached(one) == cached(other) == 0
 
 
-def ask_while_nodes_join(seed: int, limits: dict[str, int], isolated: set[str]) -> None:
-    """Make 200 requests, all of which must succeed. ``isolated`` collects the nodes that lose all their neighbours."""
+def ask_while_nodes_join(seed: int, limits: dict[str, int]) -> None:
+    """Make 200 requests, all of which must succeed."""
     with mesh(seed, **limits) as (world, handled):
-        for each in world.nodes:
-            inside.on_last_neighbour_lost(each.node, partial(isolated.add, each.name))
         rng, calls = world.seed.stream("calls"), []
         for number in range(200):
             one, other = rng.sample(world.nodes, 2)
@@ -104,25 +98,19 @@ def ask_while_nodes_join(seed: int, limits: dict[str, int], isolated: set[str]) 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("limits", [ONE_CACHED, FIVE_OPEN])
 def test_no_request_is_lost_while_links_are_released_evicted_and_refused(seed: int, limits: dict[str, int]) -> None:
-    isolated = set[str]()
-    try:
-        ask_while_nodes_join(seed, limits, isolated)
-    except NodeFailed as failure:
-        if isolated and isinstance(failure.__cause__, NotReached | AnswerLost):
-            pytest.xfail(ISOLATED)  # rare, and no known seed shows it
-        raise
+    ask_while_nodes_join(seed, limits)
 
 
 def test_no_request_fails_just_after_two_nodes_have_joined() -> None:
-    ask_while_nodes_join(305700, FIVE_OPEN, set())
+    ask_while_nodes_join(305700, FIVE_OPEN)
 
 
 def test_a_release_that_crosses_a_promotion_loses_no_request() -> None:
-    ask_while_nodes_join(832437, ONE_CACHED, set())
+    ask_while_nodes_join(832437, ONE_CACHED)
 
 
 def test_a_relayed_request_that_overtakes_the_close_of_a_released_link_is_answered() -> None:
-    ask_while_nodes_join(2347, FIVE_OPEN, set())
+    ask_while_nodes_join(2347, FIVE_OPEN)
 
 
 def test_an_idle_link_that_was_cut_is_replaced_by_relays_and_comes_back() -> None:
