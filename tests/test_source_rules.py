@@ -493,6 +493,11 @@ def test_tests_reach_the_inside_through_one_module() -> None:
     assert not wrong, "\n".join(wrong)
 
 
+def test_no_test_turns_a_failure_into_an_xfail_while_it_runs() -> None:
+    at_run_time = re.compile(r"pytest\.xfail\(|(applymarker|add_marker)\(pytest\.mark\.xfail")
+    assert not [path for path in (ROOT / "tests").rglob("*.py") if at_run_time.search(path.read_text(encoding="utf-8"))]
+
+
 def test_every_package_says_what_it_is_for() -> None:
     """A docstring on top of every module."""
     wrong = [

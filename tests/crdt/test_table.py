@@ -65,35 +65,50 @@ def test_only_differences_are_written():
         ("title", object(), "title"),
         ("weight", float("nan"), "weight"),
         ("votes", 1.5, "votes"),
-        ("votes", 1 << 70, "votes"),
-        ("note", "\ud800", "note"),
         ("items", [Item("cup", "many", "")], r"items\[0\]\.count"),
         ("stock", {"k" * 600: Item("cup", 1, "")}, "stock"),
     ],
     ids=lambda value: ascii(value)[:7],
 )
 def test_a_wrong_value_names_its_field_and_changes_nothing(name, value, place):
+    check_refused(name, value, InvalidValue, place)
+
+
+UNENCODABLE = pytest.mark.parametrize(("name", "value"), [("votes", 1 << 70), ("note", "\ud800")], ids=ascii)
+
+
+@UNENCODABLE
+def test_a_value_that_cannot_be_encoded_is_refused(name, value):
+    check_refused(name, value, InvalidValue, name)
+
+
+def check_refused(name, value, error, place):
     doc, cards = table_of("a")
     cards["old"] = Card("tea")
     before = doc.digest()
     wrong = Card(**{"title": "milk", name: value})
-    with pytest.raises(InvalidValue, match=place):
+    with pytest.raises(error, match=place):
         cards["old"] = wrong
-    with pytest.raises(InvalidValue, match=place):
+    with pytest.raises(error, match=place):
         cards.update({"a": Card("fine"), "b": wrong})
-    with pytest.raises(InvalidValue, match=place), cards.edit("old") as card:
+    with pytest.raises(error, match=place), cards.edit("old") as card:
         setattr(card, name, value)
     assert doc.digest() == before
     assert cards == {"old": Card("tea")}
 
 
+def test_a_key_that_holds_another_type_is_refused():
+    doc, _ = table_of("a")
+    doc.counter("n").increment()
+    with pytest.raises(TypeClash, match="counter"):
+        doc.table("n", Card)
+
+
 def test_wrong_uses_are_refused():
     doc, cards = table_of("a")
-    doc.counter("n").increment()
     longer = make_dataclass("Longer", [("more", int, 1)], bases=(Card,))
     money = make_dataclass("Money", [("sum", Annotated[Decimal, Counter])])
     for call, error, text in [
-        (lambda: doc.table("n", Card), TypeClash, "counter"),
         (lambda: doc.table("t", dict), InvalidValue, "model must be a dataclass"),
         (lambda: doc.table("t", money), InvalidValue, "sum: a field of Decimal cannot have the marker"),
         (lambda: doc.table("t", make_dataclass("A", [("n", Annotated[int, Tally])])), InvalidValue, "collections"),

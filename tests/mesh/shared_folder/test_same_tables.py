@@ -1,15 +1,15 @@
 """The tests of a node's table also pass on a blocking client's, except for the differences that the manual lists."""
 
-import re
 from contextlib import nullcontext
 from dataclasses import dataclass, field, make_dataclass
 from importlib import import_module
 
 import pytest
 
-from gossamer import Client, InvalidValue
+from gossamer import Client, InvalidValue, TypeClash
 from gossamer.crdt import Document
 from tests.crdt.models import sync
+from tests.crdt.test_table import UNENCODABLE, Card, check_refused, table_of
 from tests.crdt.test_table_trash import replicas  # noqa: F401 - a fixture of those tests
 from tests.mesh.shared_folder.document_member import client_table
 from tests.test_docs import ROOT
@@ -19,30 +19,48 @@ MODULES = (
     "table_sizes", "table_trash", "table_zones", "model_changes",
 )  # fmt: skip
 
-# The rows of the manual, each with a pattern for the cases that fail because of it.
+# The rows of the manual, each with the test that this file replaces because of it.
 DIFFERENCES = {
-    "transactions": "a_delete_inside_an_edit_stays",
+    "transactions": "test_a_delete_inside_an_edit_stays",
     "what an `edit` excludes": None,
-    "a key that holds another type": "wrong_uses_are_refused",
-    "an integer beyond 64 bits, a lone surrogate": r"names_its_field.*(1180591|ud800)",
+    "a key that holds another type": "test_a_key_that_holds_another_type_is_refused",
+    "an integer beyond 64 bits, a lone surrogate": "test_a_value_that_cannot_be_encoded_is_refused",
     "a validator that reads a table": None,
     "a `watch`": None,
 }
 
 for module in MODULES:
     for name, test in vars(import_module(f"tests.crdt.test_{module}")).items():
-        if name.startswith("test_"):
+        if name.startswith("test_") and name not in DIFFERENCES.values():
             assert name not in globals()
             globals()[name] = test
 
 
 @pytest.fixture(autouse=True)
-def on_a_client(request, monkeypatch):
+def on_a_client(monkeypatch):
     monkeypatch.setattr(Document, "table", client_table)
-    for difference, cases in DIFFERENCES.items():
-        if cases and re.search(cases, request.node.name):
-            is_generated = hasattr(request.function, "hypothesis")  # its examples may miss the difference
-            request.applymarker(pytest.mark.xfail(reason=difference, strict=not is_generated))
+
+
+def test_a_delete_inside_an_edit_is_undone_with_it():
+    _, cards = table_of("a")
+    cards["c"] = Card("tea")
+    with pytest.raises(KeyError), cards.edit("c") as card:
+        del cards["c"]
+        card.title = "gone"
+    assert cards == {"c": Card("tea")}
+
+
+def test_the_first_use_refuses_a_key_that_holds_another_type():
+    doc, _ = table_of("a")
+    doc.counter("n").increment()
+    cards = doc.table("n", Card)
+    with pytest.raises(TypeClash, match="counter"):
+        cards["c"] = Card("tea")
+
+
+@UNENCODABLE
+def test_a_value_that_cannot_be_sent_is_refused(name, value):
+    check_refused(name, value, ValueError, None)
 
 
 def test_the_manual_lists_these_differences():
