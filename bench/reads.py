@@ -1,11 +1,13 @@
-"""Reads of a table beside SQLite: on a blocking node, and in the host and in a guest of a shared directory.
+"""Reads of a table beside SQLite, through each way to a node.
 
-``python -m bench.reads [SIZE...] [flat] [nested] [--json]``, on Linux. The figures are CPU time, summed over all
+``python -m bench.reads [SIZE...] [flat] [nested] [PLACE...] [--json]``, on Linux. The places are a blocking node, the
+host and a guest of a shared directory, and a client with ``join=``. The figures are CPU time, summed over all
 processes, and the sides take turns. Both have the same indexes, and return the same objects.
 """
 
 from __future__ import annotations
 
+import asyncio
 import shutil
 import sqlite3
 import subprocess
@@ -30,6 +32,7 @@ from gossamer import Client, Node, Range
 from gossamer.bench.table import Line, show
 
 TURNS = 5
+PLACES = ("node", "host", "guest", "join")
 INDEXED = ("customer", "at")
 START = datetime(2026, 1, 1, tzinfo=UTC)
 SMALL_JOIN = "SELECT town, cents FROM orders JOIN customers ON customers._id = customer WHERE customer = ? ORDER BY 2"
@@ -183,6 +186,25 @@ def opened(place: str, data: Path) -> Iterator[tuple[Any, Callable[[], float]]]:
         yield running.enter_context(client), partial(cpu_time, others)
 
 
+@contextmanager
+def async_table(data: Path, model: type) -> Iterator[tuple[asyncio.Runner, Any]]:
+    """Yield an event loop, and the orders of a further guest that runs in it."""
+
+    async def connect() -> Client:
+        return await Client(data=data, node=True, timeout=600).__aenter__()
+
+    with asyncio.Runner() as runner:
+        client = runner.run(connect())
+        try:
+            yield runner, client.table("orders", model, index=INDEXED)
+        finally:
+            runner.run(client.__aexit__(None, None, None))
+
+
+async def get_each(table: Any, ids: list[str]) -> list[Any]:
+    return [await table.get(id) for id in ids]
+
+
 def cpu_time(others: Iterable[int]) -> float:
     """Return the CPU time of this process and of those with these ids, in seconds."""
     clocks = [~pid << 3 | 2 for pid in others]  # as clock_getcpuclockid makes them
@@ -215,7 +237,9 @@ def measure(place: str, folder: Path, model: type, ids: list[str]) -> Iterator[L
                     costs[side].append(1e6 * (cpu() - began) / len(arguments))
                 assert answers[0] == answers[1], f"{what}: the answers differ"
             name = f"{what}, {size:,} {model.__name__.lower()}, {place}"
-            return Line(name, costs[ours], "us", beside={"SQLite": median(costs[theirs])}, times={"SQLite": 1 / times})
+            our_us, their_us = median(costs[ours]), median(costs[theirs])
+            note = f"{our_us:,.0f} us, SQLite {their_us:,.0f} us"
+            return Line(name, [our_us / their_us], "x", at_most=None if place == "join" else times, note=note)
 
         def draws(draw: Callable[[], Any], count: int) -> list[list[Any]]:
             return [[draw() for _ in range(count)] for _ in range(TURNS)]
@@ -249,6 +273,15 @@ def measure(place: str, folder: Path, model: type, ids: list[str]) -> Iterator[L
             lambda id: next(lite.records("WHERE _id = ?", id))[1],
             draws(lambda: rng.choice(ids), 500),
         )
+        if place == "guest":
+            with async_table(folder / "data", model) as (runner, table):
+                yield compare(
+                    "500 async gets",
+                    short,
+                    lambda some: runner.run(get_each(table, some)),
+                    lambda some: [next(lite.records("WHERE _id = ?", id))[1] for id in some],
+                    draws(lambda: rng.choices(ids, k=500), 1),
+                )
         yield compare(
             "small join",
             short,
@@ -298,7 +331,7 @@ def main() -> None:
                 loaded = Path(scratch, f"{model.__name__}-{size}")
                 ids = load(loaded, model, size)
                 lines: list[Line] = []
-                for place in ("node", "host", "guest"):
+                for place in [place for place in PLACES if place in words] or PLACES:
                     copy = Path(shutil.copytree(loaded, Path(scratch, place)))
                     lines += measure(place, copy, model, ids)
                     shutil.rmtree(copy)

@@ -10,7 +10,6 @@ sides take turns. Both have the same indexes, and sync each commit.
 
 from __future__ import annotations
 
-import asyncio
 import csv
 import json
 import resource
@@ -26,7 +25,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from bench.reads import INDEXED, TURNS, Flat, Lite, Nested, Orders, cpu_time, opened, wait_until_idle
+from bench.reads import INDEXED, TURNS, Flat, Lite, Nested, Orders, async_table, cpu_time, opened, wait_until_idle
 from gossamer import Client, InvalidValue, Node
 from gossamer.bench.table import Line, show
 
@@ -124,9 +123,6 @@ def single_writes(sides: Sides, size: int) -> Iterator[Line]:
 def async_inserts(sides: Sides, size: int) -> Iterator[Line]:
     """A further guest under asyncio. Each of its turns is one call, so the figures are for all its inserts."""
 
-    async def connect() -> Client:
-        return await Client(data=sides.folder / "data", node=True, timeout=600).__aenter__()
-
     async def ours(orders: dict[str, Flat]) -> None:
         for id, record in orders.items():
             await table.put(id, record)
@@ -137,11 +133,8 @@ def async_inserts(sides: Sides, size: int) -> Iterator[Line]:
 
     count = min(max(size // 100, 50), 500)
     turns = [[sides.new_orders(count)] for _ in range(TURNS)]
-    with asyncio.Runner() as runner:
-        client = runner.run(connect())
-        table = client.table("orders", Flat, index=INDEXED)
+    with async_table(sides.folder / "data", Flat) as (runner, table):
         yield sides.compare(f"{count} async inserts", 6, lambda orders: runner.run(ours(orders)), theirs, turns)
-        runner.run(client.__aexit__(None, None, None))
 
 
 def batches(sides: Sides, model: type, size: int) -> Iterator[Line]:
