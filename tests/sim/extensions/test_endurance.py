@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import sqlite3
+import tempfile
 import time
+from contextlib import closing
+from pathlib import Path
 
 import pytest
 
 from gossamer import Agent, Fatal, TaskContext
-from gossamer.sim import survives
+from gossamer.sim import NotSimulated, survives
 
 agent = Agent("press")
 
@@ -152,3 +156,65 @@ def test_the_given_version_is_the_one_that_runs(version: int | None) -> None:
 
     found = survives({each: define(each) for each in (None, 2, 3)}[version], faults=["kill"])
     assert (found.result, found.kills) == (str(version), 1)
+
+
+def charge_in_text(path: str) -> None:
+    with Path(path).open("a") as ledger:
+        ledger.write("x")
+
+
+def charge_in_sqlite(path: str) -> None:
+    with closing(sqlite3.connect(path)) as ledger, ledger:
+        ledger.execute("CREATE TABLE IF NOT EXISTS charges (cents)")
+        ledger.execute("INSERT INTO charges VALUES (1)")
+
+
+def charges_in_sqlite(path: str) -> int:
+    with closing(sqlite3.connect(path)) as ledger:
+        return ledger.execute("SELECT count(*) FROM charges").fetchone()[0]
+
+
+@pytest.mark.parametrize(
+    ("charge", "charges"),
+    [(charge_in_text, lambda path: len(Path(path).read_text())), (charge_in_sqlite, charges_in_sqlite)],
+    ids=["text", "sqlite"],
+)
+@pytest.mark.parametrize("is_undo", [False, True])
+def test_the_file_of_a_stand_in_is_shared_or_refused(charge, charges, is_undo, tmp_path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    ledger = Path("ledger")
+    shop = Agent("shop")
+
+    @shop.task("refund")
+    async def refund(ctx: TaskContext) -> None:
+        await ctx.step("refund", charge, "ledger")
+
+    @shop.task("pay")
+    async def pay(ctx: TaskContext) -> None:
+        if is_undo:
+            await ctx.undo("refund", refund)
+            await ctx.sleep(60)
+        else:
+            await ctx.step("charge", charge, "ledger")
+
+    with pytest.raises(NotSimulated, match=r"pass share=\[Path\('ledger'\)\]"):
+        survives(pay, faults=["kill"])
+    assert not ledger.exists()
+    runs = []
+    survives(pay, faults=["kill"], share=[ledger], setup=lambda: runs.append(1))
+    assert charges("ledger") >= (1 if is_undo else len(runs))
+
+
+def test_temporary_files_need_no_sharing() -> None:
+    scratch = Agent("scratch")
+
+    def convert() -> str:
+        with tempfile.TemporaryDirectory() as folder:
+            Path(folder, "draft").write_text("tea")
+            return Path(folder, "draft").read_text()
+
+    @scratch.task("convert")
+    async def run(ctx: TaskContext) -> str:
+        return await ctx.step("convert", convert)
+
+    assert survives(run, faults=["kill"]).result == "tea"
