@@ -22,7 +22,7 @@ from gossamer.crdt.tables.sql_tables import TableModel, stored_tables
 from gossamer.crdt.tables.unfit import COMMAND_REMEDY, with_remedy
 from gossamer.mesh.control.errors import ControlError
 from gossamer.mesh.control.sql_answer import SqlAnswer
-from gossamer.mesh.control.table_file_requests import BATCH_RECORDS_MAX, TABLES_SHOWN, require_table
+from gossamer.mesh.control.table_file_requests import BATCH_RECORDS_MAX, TABLES_SHOWN, declared_columns, require_table
 from gossamer.mesh.core.stopped_node import StoredSpace
 from gossamer.mesh.core.stopped_sql import read_models, run_statement
 
@@ -37,6 +37,7 @@ def export_items(
     if list_fields:
         for batch in _batches(doc, table, whole_records):
             fields.update(*[plain for _, plain in batch if type(plain) is dict])
+        fields = fields or {*declared_columns(doc, table)}
     yield {"ids": estimate_entries(doc, table), "fields": sorted(fields)}
     for batch in _batches(doc, table, exported_records if list_fields else plain_records):
         yield [*map(msgspec.msgpack.encode, batch)]

@@ -186,3 +186,20 @@ def test_a_text_file_without_keys_adds_rows_and_a_wrong_one_adds_none(tmp_path, 
         file.write_text(text)
         assert message in hall.command("table", "import", "typed", file, code=2)
     assert rows(db, 'SELECT "a text", n FROM typed') == [("tea", 1)] * 2
+
+
+def test_a_declared_table_without_rows_is_exported_with_its_columns(tmp_path, hall):
+    hall.offline(f"{KINDS} INSERT INTO keyless VALUES (1); DELETE FROM keyless")
+
+    def check():
+        assert hall.command("table", "export", "pair", "--format", "jsonl") == ""
+        for table, header in {"pair": "id,item,shop", "keyless": "id,v"}.items():
+            exported = hall.command("table", "export", table)
+            assert exported.removeprefix("\ufeff").splitlines() == [header]
+            (tmp_path / "empty.csv").write_text(exported, encoding="utf-8")
+            assert hall.command("table", "import", table, tmp_path / "empty.csv") == "0 added, 0 updated\n"
+        assert "its tables and maps are: keyless, pair, typed" in hall.command("table", "export", "typo", code=1)
+
+    check()
+    with hall.running():
+        check()
