@@ -1,7 +1,8 @@
 """Copies a table of a SQLite file with its declaration, or the rows of a text file, through a SQL connection.
 
 One transaction holds only so much. So a large table is first inserted and rolled back, which tries all constraints, and
-is then committed in parts. If the file has the keys, a second run completes one that was interrupted.
+is then committed in parts, so that a second run completes one that was interrupted. That run finds the rows by their
+keys, so a file without keys has to fit into one transaction.
 """
 
 from __future__ import annotations
@@ -66,8 +67,8 @@ class SqliteImport:
             before = self._count()
             parts = sum(1 for _ in self._insert_parts(layout, "checking"))
             added = self._count() - before
-            if parts <= 1 and not is_dry:
-                self._db.commit()
+            if (parts <= 1 or not self._has_keys) and not is_dry:
+                self._commit_whole()
                 return added
         except sqlite3.IntegrityError as refused:
             raise BadFile([Problem(str(refused), "correct it in the file", self._source.row_number)]) from None
@@ -79,13 +80,23 @@ class SqliteImport:
             self._commit_parts()
         return added
 
+    def _commit_whole(self) -> None:
+        try:
+            self._db.commit()
+        except sqlite3.DataError as too_large:
+            raise ControlError(str(too_large), "split the file, or give each row its primary key") from None
+        except KeyboardInterrupt:
+            self._progress.close()
+            complain("the node writes all rows or none", "check the table before you import again")
+            raise
+
     def _commit_parts(self) -> None:
         written = 0  # a commit that fails may have written one more part
 
         def outcome() -> str:
             return f"the import ended after {written:,} to {self._number:,} of {self._source.count:,} rows"
 
-        remedy = "run it again for the rest" if self._has_keys else "a second run would add these rows again"
+        remedy = "run it again for the rest"
         try:
             for _ in self._insert_parts(self._begin(), "writing"):
                 self._db.commit()

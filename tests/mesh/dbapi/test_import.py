@@ -203,3 +203,19 @@ def test_a_declared_table_without_rows_is_exported_with_its_columns(tmp_path, ha
     check()
     with hall.running():
         check()
+
+
+@pytest.mark.parametrize("text", ["n\n1\n2\n3\n", "id,n\n1,1\n2,2\n,3\n"], ids=["no keys", "some keys"])
+def test_rows_without_keys_are_written_all_or_none(tmp_path, hall, db, monkeypatch, text):
+    db.executescript(KINDS)
+    file = tmp_path / "typed.csv"
+    file.write_text(text)
+    monkeypatch.setattr(sqlite_import, "PART_ROWS", 2)
+    with monkeypatch.context() as patch:
+        patch.setattr("gossamer.mesh.dbapi.capture.WRITES_MAX", 2)
+        assert "split the file" in hall.command("table", "import", "typed", file, code=1)
+    assert rows(db, "SELECT * FROM typed") == []
+    commits = [dbapi.Connection.commit, Mock(side_effect=KeyboardInterrupt)]
+    monkeypatch.setattr(dbapi.Connection, "commit", lambda connection: commits.pop(0)(connection))
+    hall.command("table", "import", "typed", file)
+    assert column(db, "SELECT n FROM typed ORDER BY n") == [1, 2, 3]
