@@ -38,8 +38,18 @@ def is_declared(db: sqlite3.Connection, table: str) -> bool:
     return bool(db.execute(select, (table,)).fetchall())
 
 
+def _refuse_changed_rows(count: int) -> None:
+    if count:
+        text = f"the table has other rows with the same keys or rowids, which this file would replace: {count:,}"
+        remedy = "if they are the same rows, pass --update or --missing; otherwise give them keys of their own"
+        raise BadFile([Problem(text, remedy)])
+
+
 class SqliteImport:
-    """With ``keeps_existing``, a row whose key exists is left out. Otherwise it replaces the file's columns there."""
+    """With ``keeps_existing``, a row whose key exists is left out. Otherwise it replaces the file's columns there.
+
+    Each SQLite file counts its keys from 1, so an equal key may be another row. Only ``updates`` lets it change that.
+    """
 
     def __init__(
         self,
@@ -48,14 +58,17 @@ class SqliteImport:
         progress: ProgressLine,
         *,
         keeps_existing: bool,
+        updates: bool,
         ignores_other_columns: bool,
     ) -> None:
         self._db = db
         self._source = source
         self._progress = progress
         self._keeps_existing = keeps_existing
+        self._may_change_counted_rows = updates or not isinstance(source, SqliteTable)
         self._ignores_other_columns = ignores_other_columns
         self._number = 0  # how many rows it has begun to insert
+        self._changed = 0  # how many of those were new, or differed from the stored row
         self._has_keys = True  # whether the file determines the key of each row
 
     def run(self, *, is_dry: bool) -> int:
@@ -67,6 +80,8 @@ class SqliteImport:
             before = self._count()
             parts = sum(1 for _ in self._insert_parts(layout, "checking"))
             added = self._count() - before
+            if layout.is_generated and not self._may_change_counted_rows:
+                _refuse_changed_rows(self._changed - added)
             if (parts <= 1 or not self._has_keys) and not is_dry:
                 self._commit_whole()
                 return added
@@ -139,6 +154,9 @@ class SqliteImport:
         if self._has_keys:
             assignments = ", ".join(f"{quoted(name)} = excluded.{quoted(name)}" for name in columns)
             action = "NOTHING" if self._keeps_existing else f"UPDATE SET {assignments}"
+            if layout.is_generated and not (self._keeps_existing or self._may_change_counted_rows):
+                stored = ", ".join(f"{quoted(name)} COLLATE BINARY" for name in columns)
+                action += f" WHERE ({stored}) IS NOT ({', '.join(f'excluded.{quoted(name)}' for name in columns)})"
             insert += f" ON CONFLICT ({', '.join(map(quoted, layout.key))}) DO {action}"
         elif self._keeps_existing:
             raise BadFile([Problem("its rows have no primary key, so --missing cannot find them", "leave that out")])
@@ -157,10 +175,10 @@ class SqliteImport:
                 if self._number == end or size >= PART_BYTES:
                     return
 
-        self._number = 0
+        self._number = self._changed = 0
         first = [*islice(rows, 1)]
         while True:  # also an empty table has one part, with its declaration
-            self._db.executemany(insert, part(chain(first, rows)))
+            self._changed += self._db.executemany(insert, part(chain(first, rows))).rowcount
             self._progress(stage, self._number, self._source.count)
             yield
             if not (first := [*islice(rows, 1)]):

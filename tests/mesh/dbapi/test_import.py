@@ -219,3 +219,24 @@ def test_rows_without_keys_are_written_all_or_none(tmp_path, hall, db, monkeypat
     monkeypatch.setattr(dbapi.Connection, "commit", lambda connection: commits.pop(0)(connection))
     hall.command("table", "import", "typed", file)
     assert column(db, "SELECT n FROM typed ORDER BY n") == [1, 2, 3]
+
+
+@pytest.mark.parametrize("table", ["line", "order"])
+def test_the_counted_keys_of_another_file_replace_no_rows(old, hall, db, table):
+    db.execute('CREATE TABLE line ("order" TEXT COLLATE NOCASE, n REAL)')
+    old.execute("UPDATE line SET \"order\" = 'a' WHERE rowid = 1")
+    load(hall, table)
+    select = f'SELECT * FROM "{table}"'
+    before = rows(db, select)
+    assert load(hall, table) == {"replaced": 3}
+    old.executescript("""
+        UPDATE line SET "order" = 'A' WHERE rowid = 1; INSERT INTO line VALUES (9, 9);
+        UPDATE "Order" SET at = NULL WHERE id = 1; INSERT INTO "Order" (code) VALUES ('new');
+    """)
+    for options in ((), ("--dry-run",)):
+        assert "which this file would replace: 1" in load(hall, table, *options, code=2)
+    assert rows(db, select) == before
+    assert load(hall, table, "--missing") == {"added": 1, "kept": 3}
+    assert rows(db, select)[:3] == before
+    assert load(hall, table, "--update") == {"replaced": 4}
+    assert rows(db, select)[0] != before[0]
