@@ -19,6 +19,7 @@ from gossamer.crdt.core.value import Value, unpack
 from gossamer.crdt.table_files.problems import BadFile, Problem
 from gossamer.crdt.table_files.reading import ImportedTable
 from gossamer.crdt.table_files.source import BLOCK_BYTES
+from gossamer.mesh.cli.input.import_ids import ImportIds
 from gossamer.mesh.cli.output.printer import complain
 from gossamer.mesh.cli.output.progress import ProgressLine
 from gossamer.mesh.control.connection import Client
@@ -29,6 +30,7 @@ Mode: TypeAlias = Literal["add", "update", "missing"]
 
 REQUESTS: dict[Mode, str] = {"add": "table-import", "update": "table-update", "missing": "table-import-missing"}
 DUPLICATE_REMEDY = "change the value, or allow duplicates with --no-unique"
+RESUME_REMEDY = "run the command again, which adds no row twice"
 PIPE_BYTES_MAX = 16 << 30  # more than a node accepts of usual rows; an endless pipe must not fill the disk
 
 _encode = Encoder().encode
@@ -66,17 +68,24 @@ def look_up(client: Client, space: str, table: str, ids: list[str]) -> dict[str,
 
 
 class TableUpload:
-    """Uploads ``content`` for one import. ``source`` names it in errors, and ``reading`` shows the progress."""
+    """Uploads ``content`` for one import. ``source`` names it in errors, and ``reading`` shows the progress.
 
-    def __init__(self, content: ImportedTable, source: str, reading: ProgressLine, mode: Mode) -> None:
+    In the mode "add", the rows get ``new_ids``. If that is None, the node chooses ids, and no run can resume.
+    """
+
+    def __init__(
+        self, content: ImportedTable, source: str, reading: ProgressLine, mode: Mode, new_ids: ImportIds | None
+    ) -> None:
         self._content = content
         self._source = source
         self._reading = reading
-        self._mode = mode
+        self._mode: Mode = mode if new_ids is None else "missing"
+        self._new_ids = new_ids
         self._stage = "sending"  # then "sent", and then those of the node
 
     def send(self, client: Client, request: dict[str, Any]) -> dict[str, Any]:
         """Return the numbers of ``added`` and ``replaced`` records. Raises ``BadFile``."""
+        remedy = "check the table before you import again" if self._mode == "add" else RESUME_REMEDY
         try:
             answer = self._exchange(client, request)
         except KeyboardInterrupt:
@@ -86,13 +95,14 @@ class TableUpload:
             elif self._stage == "sending" or request["dry_run"]:
                 complain("nothing was written")
             else:
-                complain("the node writes all rows or none", "check the table before you import again")
+                complain("the node writes all rows or none", remedy)
             raise
         except ConnectionLost as lost:
             if self._stage == "sending" or request["dry_run"]:
                 raise ConnectionLost(lost.text, "nothing was written; start the node, and import again") from None
-            remedy = "some or all rows may be stored. With --id, import again; without it, check the table first"
-            raise ConnectionLost(lost.text, remedy) from None
+            raise ConnectionLost(lost.text, f"some or all rows may be stored: {remedy}") from None
+        if self._new_ids is not None:
+            answer = _finished(self._new_ids, answer, is_dry=request["dry_run"])
         if refused := dict(answer.get("refused", ())):
             rows = self._content.rows_of(refused)
             remedy = DUPLICATE_REMEDY if answer.get("are_duplicates") else "make the record smaller"
@@ -103,18 +113,19 @@ class TableUpload:
     def _exchange(self, client: Client, request: dict[str, Any]) -> dict[str, Any]:
         answer: dict[str, Any] = {}
         with closing(ProgressLine(unit="rows")) as progress:
-            for answer in client.exchange(REQUESTS[self._mode], self._parts(), **request):
+            for answer in client.exchange(REQUESTS[self._mode], self._parts(is_dry=request["dry_run"]), **request):
                 if "stage" in answer:
                     self._stage = answer["stage"]
                     progress(answer["stage"], answer["done"], self._content.count)
         return answer
 
-    def _parts(self) -> Iterator[list[bytes]]:
+    def _parts(self, *, is_dry: bool) -> Iterator[list[bytes]]:
         part: list[bytes] = []
         size = 0
+        new_ids = iter(self._new_ids or ())
         with explaining_disk_errors(self._source):
             for _, id, plain, to_write in chain.from_iterable(self._content.batches()):
-                part.append(_encode((id, plain, to_write) if self._mode == "update" else (id, plain)))
+                part.append(_encode((id, plain, to_write) if self._mode == "update" else (next(new_ids, id), plain)))
                 size += len(part[-1])
                 if size >= PART_BYTES:
                     yield part
@@ -124,4 +135,18 @@ class TableUpload:
         self._reading.close()
         for notice in self._content.notices():
             complain(f"{self._source}: {notice}")
+        if self._new_ids is not None and not is_dry:
+            self._new_ids.remember()
         self._stage = "sent"
+
+
+def _finished(new_ids: ImportIds, answer: dict[str, Any], *, is_dry: bool) -> dict[str, Any]:
+    """End an import that has ``new_ids``, and return the node's ``answer`` as that to the mode "add"."""
+    is_refused = "refused" in answer
+    if not is_dry and not (is_refused and new_ids.is_resumed):
+        new_ids.forget()
+    if is_refused:
+        return answer
+    if new_ids.is_resumed:
+        complain(f"an earlier import of this file was interrupted; rows that it has stored: {answer['kept']:,}")
+    return {"added": answer["added"] + answer.get("undeleted", 0), "replaced": 0}

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import datetime, timedelta
 from decimal import Decimal
 from pathlib import Path
 from typing import Annotated, Any
@@ -21,7 +21,7 @@ import pytest
 
 from gossamer import Client as HostingClient
 from gossamer import ControlSocket, Node
-from gossamer.crdt import Counter, Text
+from gossamer.crdt import Counter, InvalidValue, Text
 from gossamer.crdt.table_files.decoding import HEAD_CHARS
 from gossamer.crdt.tables.model import model_of
 from gossamer.crdt.tables.outline import outline_of
@@ -29,6 +29,7 @@ from gossamer.mesh.control import data_directories
 from gossamer.mesh.control.connection import Client
 from gossamer.mesh.control.errors import NoNode, Refused
 from gossamer.mesh.control.session import PART_BYTES
+from gossamer.mesh.control.table_file_requests import _Import
 from gossamer.mesh.state.disk.sqlite import SqliteStorage
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.fake_node import eventually
@@ -306,6 +307,38 @@ async def test_the_node_finishes_an_import_whose_command_has_ended(node_stops: b
             await asyncio.sleep(0.01)
     async with Node(data="data", **LOCAL) as node:
         assert len(node.table("sales", Sale)) == 50
+
+
+async def test_a_second_run_completes_an_import_without_ids(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
+    write = _Import._write_for_one_turn
+
+    def fail_after_some(job: _Import, *arguments: Any) -> None:
+        if job.written >= 3:
+            raise InvalidValue("the disk has failed")
+        write(job, *arguments)
+
+    prices = [*range(10), 9]
+    content = b"item,unit_price\n" + b"".join(b"tea,%d\n" % price for price in prices)
+    async with serving() as node:
+        with monkeypatch.context() as patch:
+            patch.setattr(_Import, "_write_for_one_turn", fail_after_some)
+            assert await load(content) == 1
+        stored = len(node.table("sales", Sale))
+        assert 0 < stored < len(prices)
+    async with serving() as node:
+        sales = node.table("sales", Sale)
+        assert await load(content, table="other") == await load(content, "--dry-run") == 0
+        assert await load(content, "--unique", "unit_price") == 2
+        assert len(node.table("other", Sale)) == len(prices)
+        capsys.readouterr()
+        assert await load(content) == 0
+        assert capsys.readouterr().out == f"{len(prices) - stored} added, 0 updated\n"
+        assert [sale.unit_price for sale in sales.values()] == prices
+        assert await load(content) == 0
+        assert [sale.unit_price for sale in sales.values()] == prices * 2
+        now = datetime.now().astimezone()
+        assert sales.expire(before=now - timedelta(hours=1)) == 0
+        assert sales.expire(before=now + timedelta(hours=1)) == 2 * len(prices)
 
 
 async def test_an_upload_that_breaks_off_writes_nothing() -> None:
