@@ -9,10 +9,10 @@ from contextlib import contextmanager
 from typing import Any
 
 from gossamer.mesh.extensions.http.callers import Caller, Callers, IssuedTokens, bearer_token
-from gossamer.mesh.extensions.http.limits import REQUEST_BYTES_MAX, Limits
+from gossamer.mesh.extensions.http.limits import Limits
 from gossamer.mesh.extensions.http.tls import Certificates
 
-__all__ = ["REQUEST_BYTES_MAX", "Admission", "Limits", "Refused"]
+__all__ = ["Admission", "Limits", "Refused"]
 
 BUCKETS_MAX = 10_000  # callers whose rate is tracked; the least recent one is dropped first
 
@@ -31,7 +31,7 @@ class Admission:
 
     def __init__(self, callers: Callers, limits: Limits | None = None) -> None:
         self.callers = callers
-        self.limits = limits or Limits(body_bytes_max=REQUEST_BYTES_MAX)
+        self.limits = limits or Limits()
         self._open: Counter[str] = Counter()
         self._buckets: OrderedDict[str, tuple[float, float]] = OrderedDict()  # tokens left, and the time of that count
 

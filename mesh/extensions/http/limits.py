@@ -11,7 +11,7 @@ REQUEST_BYTES_MAX = 8 << 20  # holds the 4 MiB of a call as JSON, where a file t
 class Limits:
     """The limits of one gateway on the size, rate and number of requests. The defaults suit calls that take seconds."""
 
-    body_bytes_max: int = 4 << 20  # per request. A gateway without ``limits`` takes 8 MiB, for a file of 4 MiB
+    body_bytes_max: int = REQUEST_BYTES_MAX  # per request
     requests_per_s: float = 50.0  # per caller, on average
     burst: int = 200  # per caller, at once
     open_max: int = 256  # requests and streams of one caller that are not answered yet

@@ -27,7 +27,7 @@ from gossamer.mesh.extensions.gateway.backends.http_errors import explain_respon
 from gossamer.mesh.extensions.gateway.backends.imported import ANSWER_S, Failure, RateLimited, SessionLost, cause_of
 from gossamer.mesh.extensions.gateway.http.outbound import Outbound, Token, own_machine, token_now
 from gossamer.mesh.extensions.gateway.http.retry_after import asked_pause_s
-from gossamer.mesh.extensions.http.admission import REQUEST_BYTES_MAX
+from gossamer.mesh.extensions.http.limits import REQUEST_BYTES_MAX
 from gossamer.transport.tasks import resolve_if_pending
 
 # How much of a process's error output is shown in the cause of its end.

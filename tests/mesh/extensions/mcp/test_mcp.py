@@ -25,7 +25,7 @@ from gossamer.crdt.typed.plain import plain
 from gossamer.mesh.extensions.agents.large_values import VALUE_BYTES_MAX
 from gossamer.mesh.extensions.gateway.base.mesh_access import Offer
 from gossamer.mesh.extensions.gateway.base.values import with_parts
-from gossamer.mesh.extensions.http.admission import REQUEST_BYTES_MAX, Limits
+from gossamer.mesh.extensions.http.admission import Limits
 from gossamer.mesh.extensions.http.callers import Caller
 from gossamer.mesh.extensions.mcp.content import from_result, to_result
 from gossamer.mesh.extensions.mcp.names import Target, ToolNames
@@ -178,7 +178,7 @@ async def test_large_values_pass_both_ways_up_to_the_limit() -> None:
     agent.capability("stream")(each)
     agent.task("task")(echo)
     large, too_large = (base64.b64encode(bytes(VALUE_BYTES_MAX - less)).decode() for less in (100, 0))
-    limits = Limits(body_bytes_max=REQUEST_BYTES_MAX)
+    limits = Limits(requests_per_s=100)  # the other limits stay those of a gateway without the option
     async with (
         two_nodes(agent) as (_, access), MCPGateway(access, limits=limits) as gateway,
         Client(streamable_http_client(gateway.url, max_sse_event_size=None)) as client,
