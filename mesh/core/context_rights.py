@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from gossamer.mesh.base.callbacks import Callbacks
-from gossamer.mesh.base.errors import MeshError
+from gossamer.mesh.base.errors import MeshError, TryAgain
 from gossamer.mesh.core.runtime import Runtime
 from gossamer.mesh.messaging.content.guard import Who
 from gossamer.mesh.trust import privacy
@@ -78,6 +78,19 @@ class ContextRights:
 
     def is_private(self, namespace: str) -> bool:
         return self.trust is not None and namespace in self.trust.private
+
+    def require_known(self, namespace: str | None) -> None:
+        """Raise ``TryAgain`` if this node has never met its mesh, and so cannot know whether ``namespace`` is private.
+
+        Call this before storing data that would stay public if it is. An issuer may be the first node of its mesh.
+        """
+        if namespace in (None, "default") or self.admission is None or self.admission.trust.is_mixed:
+            return
+        if self.admission.arrival_left_s() is not None:
+            raise TryAgain(
+                f"this node has not reached its mesh yet, so it cannot know whether the namespace {namespace!r} is "
+                "private. Nothing was stored. Repeat this when a member is online"
+            )
 
     def may_see(self, namespace: str, who: Who | None = None) -> bool:
         """Whether data of ``namespace`` may go to ``who``. The default is the caller for which this node acts."""

@@ -148,6 +148,7 @@ class Blobs:
     async def _send(self, token: str, source: Source, name: Fingerprint, copies: int, keep_ms: int) -> BlobRef:
         await self._wait_for_mesh()
         await self._context.catch_up()
+        self._context.rights.require_known(self._taken_for)
         if self._context.members.older():
             token = ANONYMOUS  # a keeper of an earlier release would lose it
         upload = Upload(self._shard, source, name, copies, keep_ms, token=token)

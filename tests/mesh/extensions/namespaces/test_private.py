@@ -23,6 +23,7 @@ from gossamer import (
     RouteStopped,
     TaskContext,
     TaskFailed,
+    TryAgain,
     UnknownBlob,
     UnknownTask,
     WritesUndone,
@@ -478,6 +479,30 @@ def test_a_node_that_has_not_heard_of_it_gets_and_leaks_nothing(world: World) ->
     assert not team.tap.kinds("out")
     team.on(team.ben, lambda _: add(team.ann.inside.trust.statements()))
     world.run_until(lambda: team.ben.node.namespace(HR, private=True).space().value, within=60.0)
+
+
+@pytest.mark.parametrize(
+    "act",
+    [
+        lambda it: it.namespace(HR).blobs.put(mark("blob").encode(), 3),
+        lambda it: it.submit(TASK, ORDER, namespace=HR),
+    ],
+    ids=["blob", "task"],
+)
+def test_a_node_that_first_starts_during_an_outage_leaks_nothing(team: Team, act: Callable[[Any], Any]) -> None:
+    members = (team.ann, team.ben, team.out)
+    team.sign(grant("late"))
+    for member in members:
+        member.stop()
+    (late,) = team.world.spawn(names=["late"])
+    with pytest.raises(TryAgain, match="has not reached its mesh"):
+        team.on(late, act)
+    for member in reversed(members):  # the outsider is the first that it meets
+        member.restart()
+        team.world.run_for(20.0)
+    team.world.run_until(lambda: HR in late.inside.trust.private, within=60.0)
+    team.on(late, act, then_s=30.0)
+    assert not team.tap.kinds("out")
 
 
 @pytest.mark.parametrize("is_new", [False, True])
