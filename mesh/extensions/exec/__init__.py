@@ -4,8 +4,8 @@ A job runs in the caller's node, and lasts as long as its control request. Nothi
 command lasts as long as one stream of the ``protocol``, so Ctrl-C, a lost link and a revocation all end it alike.
 
 ``machine`` runs the commands. The caller chooses its ``targets``, and has a ``session`` with each. ``once`` is the job
-of ``exec``, and ``each`` that of the other command, whose ``results`` on disk let a second run continue. ``files``
-moves files in both directions.
+of ``exec``, whose files are ``collected``. ``each`` is that of the other command, whose ``results`` on disk let a
+second run continue. ``files`` moves files in both directions.
 """
 
 from gossamer.mesh.base.manifest import CommandEntry, Manifest

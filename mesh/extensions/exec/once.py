@@ -11,7 +11,7 @@ from contextlib import closing
 from pathlib import Path
 
 from gossamer.mesh.core.extension import Context
-from gossamer.mesh.extensions.exec import files
+from gossamer.mesh.extensions.exec import collected, files
 from gossamer.mesh.extensions.exec.files import FileProblem, Receiver
 from gossamer.mesh.extensions.exec.job import Job, Order
 from gossamer.mesh.extensions.exec.protocol import Exit, Output
@@ -59,7 +59,10 @@ class ExecJob(Job):
             with closing(Receiver(partial, is_durable=True)) as receiver:
                 ended = await self._run_on(target, receiver)
                 await files.in_thread(receiver.discard_incomplete)
-            await files.in_thread(files.move_into, partial, folder)
+            try:
+                await files.in_thread(collected.deliver, partial, folder)
+            except FileProblem as problem:
+                return Exit(ended.status, ", and ".join(filter(None, (ended.problem, files.sendable(str(problem))))))
             return ended
 
 

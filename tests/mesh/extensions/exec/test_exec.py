@@ -40,7 +40,36 @@ def test_files_go_there_and_back_with_their_modes_and_times(desk):
         assert desk.files(f"got/{name}") == {"note": note, "results/large": large, os.fsdecode(b"results/\xff"): b""}
         status = (desk.folder / "got" / name / "results/large").stat()
         assert (stat.S_IMODE(status.st_mode), status.st_mtime) == (0o600, 1e9)
-    assert sorted(path.name for path in (desk.folder / "got").iterdir()) == ["h0", "h1"]
+    assert sorted(path.name for path in (desk.folder / "got").iterdir()) == [".gossamer-exec", "h0", "h1"]
+
+
+@pytest.mark.parametrize("mine", ["file", "edit", "directory", "link"])
+def test_a_collected_file_replaces_nothing_of_the_user(desk, mine):
+    def collect(text, code=0):
+        job = f"echo {text} > a.csv; mkdir b; echo {text} > b/c.csv"
+        return desk.type("exec", "--on", "h1", "--collect", "*", "--to", "got", "--", "sh", "-c", job, code=code)[1]
+
+    if mine == "edit":
+        collect("first")
+    if mine == "link":
+        desk.save("got/h1/other/c.csv", "mine")
+        (desk.folder / "got/h1/b").symlink_to("other")
+    else:
+        desk.save("got/h1/b/c.csv/note" if mine == "directory" else "got/h1/b/c.csv", "mine")
+    before = desk.files("got/h1")
+    for number in (1, 2):
+        assert f"its files are in {desk.folder}/got/h1~{number}, since" in collect(number, code=1)
+    assert desk.files("got/h1") == before
+    assert desk.files("got/h1~1") == {"a.csv": b"1\n", "b/c.csv": b"1\n"}
+    assert desk.files("got/h1~2") == {"a.csv": b"2\n", "b/c.csv": b"2\n"}
+    assert mine != "link" or (desk.folder / "got/h1/b").is_symlink()
+
+
+def test_a_run_replaces_the_files_of_all_earlier_runs_and_equal_ones(desk):
+    desk.save("got/h1/a", "same\n")
+    for job in ("echo same > a", "echo 1 > b", "echo 2 | tee a b"):
+        desk.type("exec", "--on", "h1", "--collect", "*", "--to", "got", "--", "sh", "-c", job)
+    assert desk.files("got/h1") == {"a": b"2\n", "b": b"2\n"}
 
 
 @pytest.mark.parametrize(
