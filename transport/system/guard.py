@@ -9,11 +9,13 @@ library, and is started as ``python guard.py FD KILL_AT NOTICE_S COMMAND…``. F
              end of file      end the command now
     from it  late             the command was ended because the deadline was near
              lingered         see below
+             daemons          see below
              left PID…        these processes could not be ended
              failed TEXT      the command could not be started
 
-With ``--linger SECONDS`` before FD, descendants may outlive the command for that long, or until the parent reports that
-they have all closed their output. If that time runs out, it sends "lingered".
+With ``--linger SECONDS`` before FD, descendants may outlive the command for that long. If that time runs out, it sends
+"lingered". It does not wait for daemons, which have left the command's session, once the parent reports that the output
+is closed. It ends those, and sends "daemons".
 
 KILL_AT may be "inf". It exits with the code of the command, as a shell reports it.
 """
@@ -83,16 +85,29 @@ def _parents() -> dict[int, int]:
     return found
 
 
-def signal_descendants(number: int) -> list[int]:
-    """Send a signal to all descendants of this process, and return them."""
+def _descendants() -> list[int]:
     parents = _parents()
     found = [os.getpid()]
     for ancestor in found:  # breadth first: the list grows during the loop
         found += [pid for pid, parent in parents.items() if parent == ancestor]
-    for pid in found[1:]:
+    return found[1:]
+
+
+def _are_all_daemons(pids: list[int]) -> bool:
+    """Whether there are such processes, and each has left this session. A shell's background job stays in it."""
+    try:
+        return bool(pids) and os.getsid(0) not in map(os.getsid, pids)
+    except OSError:  # one has ended meanwhile, and may have left a child
+        return False
+
+
+def signal_descendants(number: int) -> list[int]:
+    """Send a signal to all descendants of this process, and return them."""
+    found = _descendants()
+    for pid in found:
         with suppress(ProcessLookupError, PermissionError):
             os.kill(pid, number)
-    return found[1:]
+    return found
 
 
 def kill_descendants() -> list[int]:
@@ -116,7 +131,8 @@ class CommandGuard:
         self._parent = parent
         self._kill_at = kill_at
         self._notice_s = notice_s
-        self._linger_s = linger_s  # 0 once the output is closed
+        self._linger_s = linger_s
+        self._is_output_closed = False
         self._code_at = inf  # when the command has ended
         self._inputs = [parent]  # empty once the parent has closed its end
         self._unread = b""  # an incomplete line from the parent
@@ -156,6 +172,9 @@ class CommandGuard:
                 if self._linger_s and self._inputs:
                     self._report("lingered")
                 self._terminate()
+            elif self._watches_for_daemons() and _are_all_daemons(_descendants()):
+                self._report("daemons")
+                self._terminate()
             elif self._ending_at == inf and time.monotonic() >= self._due():
                 self._report("late")
                 self._terminate()
@@ -165,6 +184,8 @@ class CommandGuard:
                 self._reap()
                 break
             due = min(self._due(), self._code_at + self._linger_s if self._ending_at == inf else inf)
+            if self._watches_for_daemons():  # no signal reports that a process has left the session
+                due = min(due, time.monotonic() + POLL_S)
             timeout_s = None if due == inf else max(0.0, due - time.monotonic())
             readable, _, _ = select.select([woken, *self._inputs], [], [], timeout_s)
             for source in readable:
@@ -173,6 +194,9 @@ class CommandGuard:
                 else:
                     self._read()
         return 128 + signal.SIGKILL if self._code is None else self._code
+
+    def _watches_for_daemons(self) -> bool:
+        return self._is_output_closed and self._code is not None and self._ending_at == inf
 
     def _due(self) -> float:
         """When the next signal is sent."""
@@ -209,7 +233,7 @@ class CommandGuard:
             if word == b"until":
                 self._kill_at = float(value)
             elif word == b"output":
-                self._linger_s = 0
+                self._is_output_closed = True
             elif self._code is None:
                 with suppress(PermissionError):
                     os.kill(self._pid, int(value))

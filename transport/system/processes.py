@@ -116,7 +116,7 @@ class ProcessTree:
     async def start(cls, *command: str, linger_s: float = 0, **options: Any) -> Self:
         """``options`` are those of ``asyncio.create_subprocess_exec``.
 
-        On Unix, descendants may outlive the command by ``linger_s``, or until ``on_output_closed``.
+        On Unix, descendants may outlive the command by ``linger_s``, and daemons until ``on_output_closed``.
         """
         tree = cls()
         if sys.platform == "win32":
@@ -139,7 +139,7 @@ class ProcessTree:
         return tree
 
     def on_output_closed(self) -> None:
-        """Call it at the end of both pipes. Descendants that still run are then daemons, for which nothing waits."""
+        """Call it at the end of both pipes. Nothing then waits for descendants that have a session of their own."""
         if self._reports is not None:
             with suppress(OSError):
                 self._reports.sendall(b"output closed\n")

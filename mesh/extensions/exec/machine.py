@@ -25,8 +25,9 @@ from gossamer.transport.system.processes import ProcessTree, usable_cores
 from gossamer.transport.tasks import cancel_and_wait, start_later
 
 FOLDER = "exec"  # in the data directory, since the system's temporary folder is often in memory
-LINGER_S = 5.0  # for processes that have the command's output open after its end, as from `tee >(gzip > file)`
+LINGER_S = 5.0  # for processes that still work after the command's end, as from `&` or `tee >(gzip > file)`
 LINGERED = "the command has left processes running, which were ended"
+FOR_DAEMONS = "Start a daemon through its service manager"
 PIPES_END_S = 5.0  # after the end of a tree, only a process of another user can keep them open
 
 
@@ -123,7 +124,11 @@ class Machine:
                     yield Exit(status, f"{LINGERED}, so its files may be incomplete. Let the command `wait` for them")
                     return
                 if "lingered" in reports:
-                    yield Output("stderr", f"gossamer: {LINGERED}\n".encode())
+                    yield Exit(status, f"{LINGERED}. {FOR_DAEMONS}")
+                    return
+                # This is no failure, since programs such as gpg start a helper that they no longer need.
+                if "daemons" in reports and run.collect is not None:
+                    yield Output("stderr", f"gossamer: {LINGERED}. {FOR_DAEMONS}\n".encode())
                 async with aclosing(_results(run, directory, given.sources, status)) as results:
                     async for result in results:
                         yield result

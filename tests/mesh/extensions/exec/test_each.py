@@ -141,15 +141,23 @@ def test_no_run_replaces_a_file_that_the_user_has_written(desk, own):
 
 
 def test_a_process_that_outlives_the_command_finishes_its_file(desk):
-    job = "(sleep 0.3; echo whole > late) & sleep 600 > /dev/null 2>&1 &"
+    job = "(sleep 0.3; echo whole > late) & setsid sleep 600 > /dev/null 2>&1 &"
     desk.type("each", desk.save("a", ""), "--to", "out", "--", "sh", "-c", job)
     assert desk.files("out") == {"a/late": b"whole\n"}
 
 
 @pytest.mark.slow
-def test_a_process_that_has_to_be_ended_leaves_no_result(desk):
-    job = "(echo part > late; sleep 600) &"
+@pytest.mark.parametrize("output", ["", "> /dev/null 2>&1"])
+def test_a_process_that_has_to_be_ended_leaves_no_result(desk, output):
+    job = f"(echo part > late; sleep 600) {output} &"
     _, errors = desk.type("each", desk.save("a", ""), "--to", "out", "--", "sh", "-c", job, code=1)
     assert "may be incomplete" in errors
     assert desk.files("out") == {}
+    assert "has left processes running" in desk.type("exec", "--", "sh", "-c", job, code=1)[1]
+
+
+def test_a_background_job_finishes_its_file_and_a_daemon_is_ended(desk):
+    job = "(echo a; sleep 0.5; echo b) > late 2>&1 & setsid sleep 600 > /dev/null 2>&1 &"
+    desk.type("each", desk.save("a", ""), "--to", "out", "--", "sh", "-c", job)
+    assert desk.files("out") == {"a/late": b"a\nb\n"}
     assert "has left processes running" in desk.type("exec", "--", "sh", "-c", job)[1]
