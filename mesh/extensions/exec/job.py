@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Container, Iterable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from gossamer.mesh.base.credentials import find_credentials
 from gossamer.mesh.core.control_request import NotSo
 from gossamer.mesh.core.extension import Context
 from gossamer.mesh.extensions.exec import files, protocol
@@ -15,6 +16,7 @@ from gossamer.mesh.extensions.exec.files import FileProblem, Source
 from gossamer.mesh.extensions.exec.targets import Targets
 from gossamer.mesh.trust.policy import request_need
 from gossamer.transport.identity import NodeId
+from gossamer.transport.system.files import open_without_waiting
 from gossamer.transport.tasks import cancel_and_wait, start_later
 
 EVENTS_WAITING_MAX = 8
@@ -31,6 +33,17 @@ class Order(NamedTuple):
 
 def root_of(name: bytes, path: bytes) -> tuple[str, Path]:
     return os.fsdecode(name), Path(os.fsdecode(path))
+
+
+def _refuse_keys(sources: Iterable[Source], named: Container[str]) -> None:
+    """With invitations, a machine may have fewer rights than the keys that lie in a directory of its caller."""
+    for source in sources:
+        if source.is_directory or source.name in named:
+            continue
+        with open_without_waiting(source.path) as file:
+            if find_credentials(file, source.status.st_size) == "is secret":
+                remedy = "move it out of the directory, or give it a --send of its own"
+                raise FileProblem(f"nothing has run, since {source.name} has a key, a token or an invitation: {remedy}")
 
 
 class Job:
@@ -65,6 +78,8 @@ class Job:
                 await self._emit("note", text=f"{name} is left out, since it has only the role reader")
             roots = [root_of(*pair) for pair in self._order.send]
             self._shared = await files.in_thread(files.list_to_send, roots, self._order.to)
+            if self._context.rights.trust is not None:
+                await files.in_thread(_refuse_keys, self._shared.values(), {name for name, _ in roots})
             await self._work()
         except Exception as failure:  # noqa: BLE001 - ``events`` raises it, after the events before it
             error = failure

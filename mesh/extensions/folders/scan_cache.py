@@ -10,7 +10,7 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from gossamer.mesh.extensions.folders.credentials import RULES_VERSION, Finding, find_credentials
+from gossamer.mesh.base.credentials import RULES_VERSION, Finding, find_credentials
 from gossamer.mesh.extensions.folders.hashes import Tracker, stat_key
 from gossamer.mesh.extensions.folders.tree import digest
 from gossamer.transport.system.files import open_without_waiting

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from gossamer.mesh.extensions.folders.credentials import Finding, find_credentials
+from gossamer.mesh.base.credentials import Finding, find_credentials
 from gossamer.mesh.extensions.folders.errors import FolderError
 from gossamer.mesh.extensions.folders.hashes import Hashes, Tracker
 from gossamer.mesh.extensions.folders.patterns import Pattern

@@ -78,6 +78,11 @@ def test_only_an_admin_runs_commands_and_only_until_it_is_revoked(tmp_path):
         left_out = "gossamer: h2 is left out, since it has only the role reader\n"
         assert desk.type("exec", "--", "echo", "ran") == (["h0: ran"], left_out)
         assert "only the role reader" in desk.type("exec", "--on", "h2", "--", "true", code=1)[1]
+        for name in ("admin.key", "admin.key.spare"):
+            desk.save("project/old", (tmp_path / name).read_bytes())
+            for words in (["exec"], ["each", desk.save("a", ""), "--to", "out"]):
+                assert "project/old has a key" in desk.type(*words, "--send", "project", "--", "true", code=1)[1]
+        assert desk.type("exec", "--send", "project", "--send", "project/old", "--", "ls", "project")[0] == ["h0: old"]
         for host in (machine, reader):
             assert "may not run commands" in Desk(host, desk.folder).type("exec", "--", "true", code=1)[1]
 
@@ -96,4 +101,4 @@ def test_only_an_admin_runs_commands_and_only_until_it_is_revoked(tmp_path):
             process.communicate()
         assert process.returncode == 1
         entries = machine.run("audit", "show", "--event", "command.started", "--json").stdout
-        assert entries.count('"h1"') == 2
+        assert entries.count('"h1"') == 3

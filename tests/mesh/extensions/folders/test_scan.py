@@ -15,7 +15,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossamer.mesh.extensions.folders.credentials import BLOCK_BYTES, CONTEXT_BYTES, find_credentials
+from gossamer.mesh.base.credentials import BLOCK_BYTES, CONTEXT_BYTES, find_credentials
 from gossamer.mesh.extensions.folders.errors import FolderError
 from gossamer.mesh.extensions.folders.source import scan
 from gossamer.sim.extensions.folders.scenarios.folders import write_files

@@ -1,6 +1,6 @@
-"""Recognises credentials in the files of a push.
+"""Recognises credentials in files that would go to other machines.
 
-A file that consists of credentials is skipped. One that has a credential among other text needs the user's decision,
+A push skips a file that consists of credentials. One that has a credential among other text needs the user's decision,
 since workers may need it.
 """
 
