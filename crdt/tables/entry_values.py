@@ -75,7 +75,9 @@ def _fields(entries: list[Any], above: Keys | None, parts: Container[Keys], has_
 
 def _value(kind: str, content: list[Any], has_defaults: bool) -> Value:
     match kind, content:
-        case "list", [_, _, _, _, [_, *_] as elements, _, []] if OBJECT not in map(_first, elements):
+        case "list", [authors, _, _, _, [_, *_] as elements, _, []] if OBJECT not in map(_first, elements):
+            if len(authors) > 1 and len({*elements}) < len(elements):
+                raise Unusual  # a mark may hide the repeats
             return [*map(unpack, elements)]
         case "list", [[_], [1], [size], _, elements, [], objects] if not has_defaults and size > 0:
             return _items(elements, objects)

@@ -13,6 +13,7 @@ registers in a hidden map:
   They count again once the record is shown.
 - ``changed/ID/FIELD`` records who last edited a field that is not a register (``authors``), or is ``FILLED``. A
   record whose creation ``expire`` has removed is absent if it has only fields from a concurrent ``fill``.
+  After an assignment it notes the field's lists in which no item repeats (``repeats``).
 - ``options/trash`` exists once the table was opened with a trash. Deletes then keep the fields by default.
 
 ``declared_merges`` has the exceptions for the rows of SQL.
@@ -37,13 +38,14 @@ from gossamer.crdt.core.hlc import EXPANDED_STAMP, WEAK_STAMPS
 from gossamer.crdt.core.marks import DEFAULT_MARKS, PARTS, RECORDS, TABLE_MARKS, key_for
 from gossamer.crdt.core.path import Name
 from gossamer.crdt.core.value import Value, pack, unpack
-from gossamer.crdt.defaults.copies import excess
+from gossamer.crdt.defaults.copies import copies_at, excess
 from gossamer.crdt.defaults.marks import Keys, group_of, shown_at
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.sequence.nested import REVIVED, ListStore
 from gossamer.crdt.tables.declared_merges import outlasts_a_delete, winning_cell
 from gossamer.crdt.tables.declared_names import was_declared
 from gossamer.crdt.tables.item_marks import ItemMarks, lists_in
+from gossamer.crdt.tables.repeats import repeats_in, shortest_assigned
 from gossamer.crdt.types.counter import CounterStore
 from gossamer.crdt.types.elements import names_in
 from gossamer.crdt.types.map import MapStore
@@ -103,7 +105,18 @@ def ids_in(doc: DocumentWriter, key: str) -> Iterator[str]:
 class StoredRecord:
     """One record in the document: its plain ``value`` or ``ABSENT``, and the kinds of its ``parts`` by path."""
 
-    __slots__ = ("_replaced", "created_with", "creations", "doc", "item_names", "parts", "path", "store", "value")
+    __slots__ = (
+        "_replaced",
+        "created_with",
+        "creations",
+        "doc",
+        "item_names",
+        "lists_with_repeats",
+        "parts",
+        "path",
+        "store",
+        "value",
+    )
 
     def __init__(self, doc: DocumentWriter, key: str, id: str, reads_trash: bool = False) -> None:
         """With ``reads_trash``, tombstones are ignored."""
@@ -112,6 +125,7 @@ class StoredRecord:
         self.parts: Parts = {}
         self.value: Value = ABSENT
         self.item_names: dict[Keys, list[Name]] = {}  # the item ids of each list
+        self.lists_with_repeats: set[Keys] = set()
         self.created_with: frozenset[Keys] | None = None  # the first parts, if a table has created the record
         self.creations: list[Written] = []  # the concurrent ones, the latest first
         # By part, the concurrent creations that have lost: the dot of the last operation of each, and its ``amount``.
@@ -260,8 +274,8 @@ class StoredRecord:
     def remnants(self, store: Any, path: Keys) -> set[int]:
         """Return the indices of the elements that a table hides in a list or text.
 
-        Those are the items that one replica removed while another edited them, and the elements of a creation that has
-        lost to a concurrent one.
+        Those are the items that one replica removed while another edited them, the elements of a creation that has
+        lost to a concurrent one, and the items that concurrent assignments have repeated.
         """
         found: set[int] = set()
         if type(store) is ListStore and store.objects is not None:
@@ -269,7 +283,22 @@ class StoredRecord:
         if path in self._replaced and type(store) in (ListStore, TextStore):
             ends = {self.doc.actors.names[dot & INDEX_MASK]: dot >> INDEX_BITS for dot in self._replaced[path]}
             found.update(index for index, (actor, seq, _) in enumerate(names_in(store)) if seq <= ends.get(actor, 0))
+        if type(store) is ListStore and len(store.authors) > 1:
+            found |= self._repeats(store, path, found)
         return found
+
+    def _repeats(self, store: ListStore, path: Keys, hidden: set[int]) -> set[int]:
+        key, id = self.path
+        mark = self.doc.find((TABLE_MARKS + key, CHANGED, id, path[0]), RegisterStore)
+        shortest = shortest_assigned(mark, path) if mark is not None and mark.more else None
+        # Of the copies of a default, the oldest stays. Removing that one too would leave none.
+        if shortest is None or len(copies_at(self.doc, (key, id, *path))) > 1:
+            return set()
+        items: Any = store.value(self.doc.actors)
+        repeats = repeats_in(names_in(store), items, hidden, shortest)
+        if repeats:
+            self.lists_with_repeats.add(path)
+        return repeats
 
     def shown(self, parent: MapStore, path: Keys) -> Any:
         """The object that holds the field at ``path``, or None."""

@@ -26,6 +26,7 @@ from gossamer.crdt.tables.edits import EditOrigin, ListAsRead, edit_list, edit_o
 from gossamer.crdt.tables.item_marks import LACKS, Fields, ItemMarks, split_lacking, value_at, without_lacking
 from gossamer.crdt.tables.purging import purge_fields
 from gossamer.crdt.tables.reading import ABSENT, CHANGED, StoredRecord
+from gossamer.crdt.tables.repeats import changed_mark, has_repeats
 from gossamer.crdt.tables.shape import REGISTER, Shape
 from gossamer.crdt.tables.spelling import is_respelled, respell
 from gossamer.crdt.tables.unfit import report_replaced_item
@@ -97,6 +98,7 @@ class RecordWriter:
         ``is_as_stored``: the items that it adds were read without a model, so they leave out their empty fields.
         """
         self._together = stored.doc.together if is_atomic else nullcontext
+        self._is_assignment = origin is None
         self._origin = origin or EditOrigin(stored)
         self._read = self._origin.copy or self._origin.stored
         self._removed_since = _removed_since(shape, self._origin, stored)
@@ -104,6 +106,7 @@ class RecordWriter:
         self._stored = stored
         self._shape = shape
         self._marked: dict[Keys, str | None] = {}  # the parts that this change adds or removes
+        self._edited_lists: list[Keys] = []
         self._items = ItemMarks(stored.doc, *stored.path)
         self._is_as_stored = is_as_stored
 
@@ -137,12 +140,29 @@ class RecordWriter:
         key, id = self._stored.path
         with self._together():
             expand_plain_value(self._stored)
+            self._remove_repeats(changed)
             self._edit_map((), self._shape, old, new, self._stored.value)
             self._keep_if_empty({field: new[field] for field in new if field in changed or field in self._stored.value})
             self._write_marks()
+            lengths = self._assigned_lengths()
             for field in changed:
                 if self._shape.at(field).kind_for(new[field]) != "register":
-                    assign(self._doc, (TABLE_MARKS + key, CHANGED, id, field), None)
+                    assign(self._doc, (TABLE_MARKS + key, CHANGED, id, field), changed_mark(field, lengths))
+
+    def _remove_repeats(self, fields: list[str]) -> None:
+        """Remove the hidden repeats from all lists in these fields, since their new marks would show them again."""
+        for path in sorted(path for path in self._stored.lists_with_repeats if path[0] in fields):
+            handle = List(self._doc, (*self._stored.path, *path))
+            before = self._names_in(handle)
+            remove_at(handle, self._stored.remnants(self._doc.find(handle._path, ListStore), path))
+            self._items.forget(path, before, self._names_in(handle))
+
+    def _assigned_lengths(self) -> dict[Keys, int]:
+        """Return the length of each list that an assignment has changed, and left without repeats."""
+        if not self._is_assignment or self._doc.has_older_replicas():  # a replica of 0.8 would show the repeats
+            return {}
+        lists = {path: List(self._doc, (*self._stored.path, *path)).value for path in self._edited_lists}
+        return {path: len(items) for path, items in lists.items() if not has_repeats(items)}
 
     def _set_register(self, changed: list[str], old: dict[str, Value], new: dict[str, Value]) -> bool:
         """Write an edit of one register, which needs no transaction. For any other edit, only return False."""
@@ -222,6 +242,8 @@ class RecordWriter:
             or _can_vanish(shape, {key: new[key] for key in new if key in now or key not in old})
         ):
             self._mark(path, kind)  # a part of a default has no mark yet
+        if kind == "list":
+            self._edited_lists.append(path)
         if kind == "map":
             self._edit_map(path, shape, old, new, now)
         elif kind == "list" and shape.entries is not None and shape.entries.fields:
