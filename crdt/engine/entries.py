@@ -129,6 +129,17 @@ class EntryEncoder:
         return bool(store.others(self._names) or [*store.mentions()])
 
 
+def _has_conflict(stores: list[Store], names: ActorTable) -> bool:
+    """Whether the objects under one key, or any inside them, conflict. Every format marks such an entry as notable."""
+    if len(stores) != 1:
+        return bool(stores)
+    (store,) = stores
+    holder = store.objects if isinstance(store, ListStore) else store
+    if isinstance(holder, Slots):
+        return any(_has_conflict(holder.at(step), names) for step in holder.children)
+    return bool(store.others(names))
+
+
 def _flags_of(body: bytes) -> int:
     """The flags of a row, of a new record, or of a register with one write."""
     return LIVE | flag_of_value(body)
@@ -186,7 +197,7 @@ class EntryChecker:
                 raise InvalidBytes("malformed block: entry refers to an actor that the snapshot does not list")
         if bool(entry.flags & LIVE) != any(store.is_live() for store in stores):
             raise InvalidBytes("malformed block: entry has invalid flags")
-        if len(stores) > 1 and not entry.flags & NOTABLE:
+        if not entry.flags & NOTABLE and _has_conflict(stores, self._pager.names):
             raise InvalidBytes("malformed block: entry has invalid flags")
 
     def _count(self, actor: str) -> int:

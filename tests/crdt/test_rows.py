@@ -292,10 +292,21 @@ def test_damaged_rows_and_creations_are_refused_or_harmless(seed):
     assert len(outcomes) == 3
 
 
-@pytest.mark.slow
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="a forged entry without NOTABLE is not in conflicts()")
-def test_a_forged_row_cannot_hide_its_conflict():
-    test_damaged_rows_and_creations_are_refused_or_harmless(136209)
+@pytest.mark.parametrize("write", [lambda record: record.update(till="y"), lambda record: record.set("till").add("y")])
+def test_a_forged_row_cannot_hide_its_conflict(write):
+    ann, bob = Document("ann"), Document("bob")
+    ann.table("t", Sale).update({str(id): Sale("x", id, None) for id in range(40)})
+    write(bob.map("t").map("7"))
+    ann.apply(bob.changes_since(ann.clock))
+    assert ann.conflicts()
+    disk = {}
+    maps = dict(in_blocks(ann, disk).maps)
+    paging.check_blocks(maps, ann.clock, disk.__getitem__)
+    entry = next(entry for entry in entries_in(maps["t",], disk.__getitem__) if entry.key == "7")
+    forged = BlockEntry(entry.position, entry.key, entry.flags & ~blocks.NOTABLE, entry.body)
+    maps["t",] = rewrite(maps["t",], [forged], disk.__getitem__, disk.__setitem__)
+    with pytest.raises(InvalidBytes, match="invalid flags"):
+        paging.check_blocks(maps, ann.clock, disk.__getitem__)
 
 
 NAN = float("nan")
