@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator, MutableSet
 from functools import cache, partial
 from typing import Any
 
+from gossamer.sim.process.database_drivers import guard_drivers
 from gossamer.sim.process.foreign_loops import refuse_foreign_loops
 from gossamer.sim.process.native_files import adapt_native_files
 from gossamer.sim.process.pids import adapt_psutil
@@ -74,6 +75,7 @@ def adapt_libraries() -> None:
         if hasattr(module, "_SemLock"):
             module._SemLock = _multiprocessing.SemLock
     adapt_native_files()
+    guard_drivers()
     refuse_foreign_loops()
 
 

@@ -2,7 +2,7 @@
 
 Where the system allows it, the world runs in a private network, which stops and reports each attempt. Besides, the
 sockets of the process are compared after each turn of a thread. That also finds listeners and Unix sockets, but only
-those that are still open. Windows offers neither.
+those that are still open, so ``database_drivers.py`` asks before it connects. Windows offers none of this.
 """
 
 from __future__ import annotations
@@ -68,6 +68,7 @@ class RealSockets:
     """Watches the real sockets of this process while the time of one world passes: use it as a context manager."""
 
     def __init__(self, scheduler: Scheduler) -> None:
+        self._scheduler = scheduler
         self._loop = scheduler.loop
         self._has_begun = False
         self._network: PrivateNetwork | None = None
@@ -85,6 +86,7 @@ class RealSockets:
         self._has_verdict = False
         self._occasions: Counter[str] = Counter()  # for a check so far, by the name of the process
         scheduler.after_turn = self._check_sometimes
+        scheduler.admit_unix_socket = self._admit_unix_socket
 
     def __enter__(self) -> None:
         if os.name != "posix":
@@ -202,9 +204,21 @@ class RealSockets:
                 _settle(_native_threads() - self._threads)
             use = self._first_attempt() or self._first_new_socket()
             if use is not None:
-                self._has_verdict = True
-                # It comes first, since a driver's own error is only its consequence.
-                self._loop.failures.insert(0, (process, IN_NATIVE_CODE, NotSimulated(use)))
+                self._fail(process, use)
+
+    def _admit_unix_socket(self, path: str) -> bool:
+        """Return whether the calling driver may connect to this path. If not, the run fails."""
+        process = self._scheduler.process
+        with self._loop.outside():
+            is_allowed = self._is_allowed(_Found(None, path, is_listening=False, is_stream=True))
+            if not is_allowed and not self._has_verdict:
+                self._fail(process, describe_connection("has tried to connect", path))
+        return is_allowed
+
+    def _fail(self, process: Process | None, use: str) -> None:
+        self._has_verdict = True
+        # It comes first, since a driver's own error is only its consequence.
+        self._loop.failures.insert(0, (process, IN_NATIVE_CODE, NotSimulated(use)))
 
     def _first_attempt(self) -> str | None:
         for host, port, is_tcp in () if self._network is None else self._network.attempts():

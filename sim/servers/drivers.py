@@ -14,6 +14,7 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from gossamer.sim.loop.bound import put
+from gossamer.sim.process.database_drivers import guard_drivers
 from gossamer.sim.process.scheduler import Scheduler
 from gossamer.sim.process.stand_ins import Function, dispatching
 from gossamer.sim.servers import libpq
@@ -47,6 +48,7 @@ def simulate_drivers(world: ServerServices) -> None:
             _adapt_psycopg(waiting)
         if extensions := _installed("psycopg2.extensions"):
             _adapt_psycopg2(extensions)
+        guard_drivers()  # first, so that the redirection replaces the guards, and its end restores them
         libpq.redirect_calls(_undo)
         # These count the statements and cursors of all earlier worlds, and their names cross the network.
         _replace(sys.modules.get("asyncpg.connection"), "_uid", 0)

@@ -21,8 +21,8 @@ from functools import cache, partial
 from typing import Any, NoReturn
 
 from gossamer.sim.base.errors import SimError
+from gossamer.sim.process.linker import import_slots, libc, loaded_libraries
 from gossamer.sim.process.scheduler import Scheduler
-from gossamer.sim.servers.linker import import_slots, libc, loaded_libraries
 from gossamer.sim.servers.scratch import compiled
 from gossamer.sim.sockets.connection import Connection, os_error
 from gossamer.sim.sockets.descriptors import FIRST_DESCRIPTOR, Descriptor

@@ -91,7 +91,7 @@ class _TcpSocket:
 
 def _call_libc(name: str, *arguments: object) -> int:
     """Return 0 or a negative errno. A ``socket`` object could change the blocking mode, which the server shares."""
-    from gossamer.sim.servers.linker import libc  # late: it needs Linux
+    from gossamer.sim.process.linker import libc  # late: it needs Linux
 
     return -ctypes.get_errno() if getattr(libc, name)(*arguments) else 0
 
