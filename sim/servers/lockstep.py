@@ -21,7 +21,7 @@ from collections.abc import Callable, Sequence, Set
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from gossamer.sim.base.errors import SimError
+from gossamer.sim.base.errors import NotSimulated, SimError
 from gossamer.sim.servers.scratch import Scratch
 from gossamer.sim.servers.session import Session
 from gossamer.transport.base import MILLISECOND
@@ -41,7 +41,8 @@ CHECK_AFTER_S = 0.00002  # the kernel has no event for "this process sleeps", so
 _WALL, _MONOTONIC, _TURN, _RANDOM, _NEWEST_SESSION, _COLLECTING = range(6)  # the fields of ``struct shared``
 _SHARED_BYTES = 5 << 20
 _NOTICE = struct.Struct("qqqq")
-_TCP_OPTION = 1  # a value of ``enum kind``
+_TCP_OPTION, _DIAL = 1, 2  # values of ``enum kind``
+_DEVICES = ("/dev/null", "/dev/shm")  # that a server may write
 _ANY_PROCESS = 0
 
 
@@ -61,6 +62,7 @@ class Lockstep:
         self._status_files: dict[int, int] = {}  # descriptors by pid, the oldest process first
         self._timers: dict[tuple[int, int], int] = {}  # when each is due, by pid and signal
         self._background: set[int] = set()  # the processes that run without any session
+        self._has_dialled = False  # whether the server has tried to reach another one in this step
         self.is_preloaded = False
 
         self._resources = ExitStack()
@@ -82,8 +84,15 @@ class Lockstep:
 
     # -- start and end -----------------------------------------------------------------------------------------------
 
-    def start(self, command: Sequence[str], library: Path | None, is_ready: Callable[[], bool]) -> None:
+    def start(
+        self, command: Sequence[str], library: Path | None, is_ready: Callable[[], bool], shared: Sequence[str]
+    ) -> None:
+        """Start the server. Besides its folder, it may change the real paths in ``shared``."""
         variables = ["TZ=UTC", f"SIM_SHARED={self._memory}", f"SIM_NOTICES={self._notices_of_server}"]
+        variables.append(f"SIM_FOLDER={self._scratch.path}")
+        # A file that does not exist yet can only be allowed with its folder.
+        writable = [path if path.exists() else path.parent for path in map(Path, shared)]
+        variables += [f"SIM_WRITABLE_{index}={path}" for index, path in enumerate([*_DEVICES, *writable])]
         if library is not None:
             variables.append(f"LD_PRELOAD={library}")
         inherited = [self._memory, self._notices_of_server]
@@ -189,9 +198,15 @@ class Lockstep:
             if self._move_bytes():
                 continue
             if not stopped:
-                return
+                break
             self._shared[_TURN] = stopped[0]
             os.kill(stopped[0], signal.SIGCONT)
+        if self._has_dialled:
+            self._has_dialled = False
+            raise NotSimulated(
+                f"{self._name} has tried to connect to another server, as for replication or dblink. Its own "
+                "connections are not simulated: run it as a Server(…, reaches=[…])"
+            )
 
     def _move_bytes(self) -> bool:
         """Read and write on all sessions. Returns true as soon as that may have woken the server."""
@@ -264,6 +279,8 @@ class Lockstep:
                 for session in self._sessions:
                     if session.number == target:
                         session.options[socket.IPPROTO_TCP, name] = value
+            elif kind == _DIAL:
+                self._has_dialled = True
             elif value < 0:
                 self._timers.pop((target, name), None)
             else:

@@ -1,11 +1,13 @@
 /* Preloaded into a real server, so that its clocks, timers, pids, random bytes and the order of its processes follow
- * the simulation. lockstep.py is the other side of `struct shared` and `struct notice`. */
+ * the simulation, and so that it stays off the real machine. lockstep.py is the other side of `struct shared` and
+ * `struct notice`. */
 #define _GNU_SOURCE
 #undef _FORTIFY_SOURCE /* its headers would define `open64` themselves */
 #include <dlfcn.h>
 #include <endian.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <netdb.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <signal.h>
@@ -16,9 +18,12 @@
 #include <string.h>
 #include <sys/epoll.h>
 #include <sys/mman.h>
+#include <sys/prctl.h>
 #include <sys/resource.h>
+#include <sys/stat.h>
 #include <sys/syscall.h>
 #include <sys/time.h>
+#include <sys/un.h>
 #include <sys/wait.h>
 #include <time.h>
 #include <unistd.h>
@@ -41,8 +46,9 @@ struct shared {
 };
 
 enum kind {
-    TIMER,     /* send the process `target` the signal `name` at the monotonic time `value` */
-    TCP_OPTION /* set the option `name` on the connection of the session `target` */
+    TIMER,      /* send the process `target` the signal `name` at the monotonic time `value` */
+    TCP_OPTION, /* set the option `name` on the connection of the session `target` */
+    DIAL        /* the server has tried to reach another one */
 };
 
 struct notice {
@@ -55,8 +61,46 @@ static int notices;
 static int is_postgres;
 static int is_server; /* and not a wrapper script, which ends with `exec` of the server */
 static pid_t own_pid = FIRST_PID;
+static char *own_folder;
 
 static void on_wake(int number) {}
+
+/* Files. Landlock needs neither root nor a namespace. These numbers are those of <linux/landlock.h>, which older
+ * systems lack. */
+
+enum { CREATE_RULESET = 444, ADD_RULE, RESTRICT_SELF };
+#define PATH_BENEATH 1
+#define CHANGES_OF_FILE (1 << 1 | 1 << 14)              /* writing and truncating */
+#define CHANGES (CHANGES_OF_FILE | ((1 << 14) - (1 << 4))) /* also creating, removing and moving */
+
+static void allow_changes(int ruleset, const char *path) {
+    struct stat status;
+    struct __attribute__((packed)) {
+        uint64_t access;
+        int32_t descriptor;
+    } rule = {.descriptor = open(path, O_PATH)};
+    if (rule.descriptor < 0) return;
+    rule.access = !fstat(rule.descriptor, &status) && S_ISDIR(status.st_mode) ? CHANGES : CHANGES_OF_FILE;
+    syscall(ADD_RULE, ruleset, PATH_BENEATH, &rule, 0);
+    close(rule.descriptor);
+}
+
+/* Let the server and its children change only its own folder, and the paths in SIM_WRITABLE_0, SIM_WRITABLE_1, … */
+static void protect_real_files(void) {
+    uint64_t handled = CHANGES;
+    int ruleset = syscall(CREATE_RULESET, &handled, sizeof handled, 0);
+    if (ruleset < 0) return; /* it needs Linux 6.2 */
+    allow_changes(ruleset, own_folder);
+    for (int index = 0;; index++) {
+        char name[32];
+        snprintf(name, sizeof name, "SIM_WRITABLE_%d", index);
+        if (!getenv(name)) break;
+        allow_changes(ruleset, getenv(name));
+    }
+    prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0);
+    syscall(RESTRICT_SELF, ruleset, 0);
+    close(ruleset);
+}
 
 __attribute__((constructor)) static void start(void) {
     size_t size = sizeof *shared + PIDS_MAX * sizeof(int32_t);
@@ -68,6 +112,8 @@ __attribute__((constructor)) static void start(void) {
     if (!is_server) return;
     shared->real_pids[0] = syscall(SYS_getpid);
     unsetenv("LD_PRELOAD");
+    own_folder = strdup(getenv("SIM_FOLDER")); /* a server overwrites its environment with its title */
+    protect_real_files();
 }
 
 static void notify(struct notice notice) {
@@ -188,6 +234,40 @@ int getsockopt(int descriptor, int level, int name, void *value, socklen_t *size
         return REAL(getsockopt)(descriptor, level, name, value, size);
     *(int *)value = name == TCP_KEEPIDLE ? 7200 : name == TCP_KEEPINTVL ? 75 : name == TCP_KEEPCNT ? 9 : 0;
     return 0;
+}
+
+/* Connections that the server opens itself, as for dblink or replication. They would reach the real machine. */
+
+#ifndef __GLIBC__
+#define __CONST_SOCKADDR_ARG const struct sockaddr *
+#endif
+
+static int leads_to_server(int descriptor, const struct sockaddr_un *address, socklen_t size) {
+    int type = 0;
+    getsockopt(descriptor, SOL_SOCKET, SO_TYPE, &type, &(socklen_t){sizeof type});
+    if (type != SOCK_STREAM) return 0; /* before version 15, PostgreSQL sends statistics to itself by UDP */
+    if (address->sun_family != AF_UNIX) return 1;
+    /* The C library's modules ask other Unix sockets for users. */
+    return memmem(address, size, ".s.PGSQL.", 9) && strncmp(address->sun_path, own_folder, strlen(own_folder));
+}
+
+int connect(int descriptor, __CONST_SOCKADDR_ARG to, socklen_t size) {
+    const struct sockaddr_un *address;
+    memcpy(&address, &to, sizeof address);
+    if (!is_server || !leads_to_server(descriptor, address, size)) return REAL(connect)(descriptor, to, size);
+    notify((struct notice){DIAL});
+    errno = ENETUNREACH;
+    return -1;
+}
+
+int getaddrinfo(const char *host, const char *port, const struct addrinfo *hints, struct addrinfo **found) {
+    struct addrinfo numeric = hints ? *hints : (struct addrinfo){0};
+    if (!is_server || !host || !strcmp(host, "localhost") || numeric.ai_flags & AI_NUMERICHOST)
+        return REAL(getaddrinfo)(host, port, hints, found);
+    numeric.ai_flags |= AI_NUMERICHOST;
+    int error = REAL(getaddrinfo)(host, port, &numeric, found);
+    if (error) notify((struct notice){DIAL});
+    return error;
 }
 
 /* Pids, which appear in replies and seed the generators of Redis */

@@ -147,7 +147,8 @@ class PreloadedInstallation(Installation):
         folder = self.scratch.path
         with self._world.loop.outside():
             gateway.set_clock()
-            gateway.server.start(server._command(folder), self._library, lambda: server._is_ready(folder))
+            shared = gateway._machine.shared.paths
+            gateway.server.start(server._command(folder), self._library, lambda: server._is_ready(folder), shared)
         if not gateway.server.is_preloaded:
             self._world._ambient.warnings[f"clock of {self.host}"] = (
                 f"not simulated: the clock of {self.label}. Its timeouts and expiry follow real time, and "
