@@ -28,7 +28,7 @@ class Descriptor(NamedTuple):
 
 
 class RecordLock(NamedTuple):
-    """A range of bytes that ``lockf`` has locked."""
+    """A range of bytes that ``lockf`` or ``fcntl`` has locked."""
 
     descriptor: int
     status: os.stat_result

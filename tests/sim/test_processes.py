@@ -191,6 +191,46 @@ def test_a_file_lock_excludes_other_processes_until_its_holder_ends(call, seed):
     assert min(map(turns.count, range(3))) > 5
 
 
+RECORD_LOCKS = """
+import subprocess
+LOCK = '''
+import fcntl, struct, sys
+def lock(command, kind, start, length):
+    answer = fcntl.fcntl(file, command, struct.pack("hhqqi4x", kind, 0, start, length, 0))
+    return struct.unpack("hhqqi4x", answer)
+file = open("lock", "a+")
+'''
+HOLD = '''
+lock(fcntl.F_SETLK, fcntl.F_WRLCK, 0, 20)
+lock(fcntl.F_SETLK, fcntl.F_UNLCK, 10, 10)
+fcntl.lockf(file, fcntl.LOCK_SH, 0, 30)
+print(flush=True)
+input()
+print("ends", flush=True)
+'''
+holder = subprocess.Popen([sys.executable, "-c", LOCK + HOLD], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+holder.stdout.readline()
+exec(LOCK)
+out = open("out", "a", buffering=1)
+for kind in (fcntl.F_RDLCK, fcntl.F_WRLCK):
+    for start in (5, 15, 35):
+        *found, pid = lock(fcntl.F_GETLK, kind, start, 1)
+        print(found, pid == holder.pid, file=out)
+        try:
+            lock(fcntl.F_SETLK, kind, start, 1)
+        except BlockingIOError:
+            print("refused", file=out)
+holder.stdin.write(b"\\n")
+holder.stdin.close()
+lock(fcntl.F_SETLKW, fcntl.F_WRLCK, 0, 0)
+print(lock(fcntl.F_GETLK, fcntl.F_WRLCK, 0, 0), holder.stdout.readline(), holder.wait(), file=out)
+"""
+
+
+def test_the_locks_of_fcntl_exclude_as_between_real_processes():
+    assert_runs_as_a_real_process(RECORD_LOCKS)
+
+
 @pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
 def test_a_child_process_is_refused_with_the_recipes(method):
     import multiprocessing
