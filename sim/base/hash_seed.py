@@ -23,6 +23,10 @@ def _of_this_process() -> int | None:
 
 CURRENT = _of_this_process()  # None if Python has chosen it at random
 FOR_CHILDREN = DEFAULT if CURRENT is None else CURRENT  # of the processes that run seeds for this one
+UNKNOWN = (
+    "This run had a random hash seed, so a failure that depends on the order of a set of strings may not replay. "
+    f"Start pytest with {VARIABLE}={DEFAULT}, or another number, to fix that order."
+)
 
 
 def with_hash_seed(command: str) -> str:

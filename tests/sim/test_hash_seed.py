@@ -89,7 +89,10 @@ def test_pytest_has_the_same_trace_and_its_commands_have_the_hash_seed():
     assert f"AssertionError: {broke.partition('AssertionError: ')[2].split()[0]}\n" in printed
 
     Path("conftest.py").write_text("import os\nos.environ['PYTHONHASHSEED'] = '0'")  # too late to have an effect
-    assert "replay: gossamer sim run" in python("-m", "pytest", "test_peers.py").stdout
+    assert "random hash seed" not in printed
+    printed = python("-m", "pytest", "test_peers.py").stdout
+    assert "replay: gossamer sim run" in printed
+    assert printed.count("random hash seed") == 1
 
 
 @pytest.mark.slow
