@@ -251,3 +251,12 @@ def test_forked_seeds_compile_each_file_once(tmp_path):
     for name, text in {"seeds.py": SWARM, "web.py": "import tables", "tables.py": ""}.items():
         (tmp_path / name).write_text(text)
     assert subprocess.check_output([sys.executable, "seeds.py"], cwd=tmp_path).split() == [b"compiled"] * 2
+
+
+def test_a_shared_name_that_nothing_imports_is_reported(installed, caplog):
+    (installed.parent / "ledger.py").touch()
+    (installed.parent / "web.py").write_text("import ledger")
+    with World(share=["ledger", "legder"]) as world:
+        world.host("web", "web.py", share=["results"])
+    reported = [line.split("'")[1] for line in caplog.messages if line.startswith("share names")]
+    assert reported == ["legder", "results"]
