@@ -9,7 +9,7 @@ import traceback
 from collections import Counter
 from dataclasses import replace
 from functools import partial
-from multiprocessing import Pool
+from multiprocessing import get_context
 
 from tests.mesh.extensions.tasks.promises.case import Case, smaller
 from tests.mesh.extensions.tasks.promises.generator import case_of
@@ -39,7 +39,8 @@ def judge(options: argparse.Namespace, seed: int) -> tuple[int, list[Violation],
 
 def run_many(options: argparse.Namespace) -> bool:
     failed, seconds, laws, reached = 0, {}, Counter[str](), Counter[str]()
-    with Pool(options.jobs, maxtasksperchild=SEEDS_PER_PROCESS) as pool:
+    # Only a fork has the functions of a package's ``__main__``, which other start methods do not import.
+    with get_context("fork").Pool(options.jobs, maxtasksperchild=SEEDS_PER_PROCESS) as pool:
         seeds = range(options.first, options.first + options.seeds)
         for seed, found, happened, took in pool.imap(partial(judge, options), seeds):
             names = list(dict.fromkeys(each.law for each in found))
