@@ -79,6 +79,7 @@ nav:
       - A cluster on a LAN: tutorials/lan-cluster.md
       - Testing with the simulator: tutorials/simulator.md
       - Real servers in the simulator: tutorials/simulator-servers.md
+      - Recipes for simulated tests: guides/simulator-recipes.md
       - A task that survives its node: tutorials/first-task.md
   - Guides:
       - Data:

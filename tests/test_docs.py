@@ -224,7 +224,17 @@ def workshop(tmp_path: Path) -> Path:
 @pytest.mark.timeout(600)
 @pytest.mark.slow
 def test_the_course(workshop: Path) -> None:
-    found = blocks("docs/tutorials/simulator.md")
+    follow_simulator_page("docs/tutorials/simulator.md", workshop)
+    page = (workshop / "transfers.html").read_text(encoding="utf-8")
+    assert all(text in page for text in ("POST /transfer", "cents = cents - 1", "after the commit at bank.py:", "999"))
+
+
+def test_the_recipes_for_simulated_tests(workshop: Path) -> None:
+    follow_simulator_page("docs/guides/simulator-recipes.md", workshop)
+
+
+def follow_simulator_page(page: str, workshop: Path) -> None:
+    found = blocks(page)
     assert found
     said = ""
     for kind, text in found:
@@ -241,8 +251,6 @@ def test_the_course(workshop: Path) -> None:
                 timeout=300, check=False,
             )  # fmt: skip
             assert done.returncode == 0, f"{text}\n{done.stderr}"
-    page = (workshop / "transfers.html").read_text(encoding="utf-8")
-    assert all(text in page for text in ("POST /transfer", "cents = cents - 1", "after the commit at bank.py:", "999"))
 
 
 class Reader:
