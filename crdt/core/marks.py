@@ -18,6 +18,7 @@ from gossamer.crdt.core.value import Value, canonical
 TABLE_MARKS = "$gossamer/"  # followed by the key of the table; below it: a section, then the id of a record
 RECORDS = "records"  # the section that lists the records that exist
 PARTS = "parts"  # the section that lists what edits have added to a record, or removed from it
+CHANGED = "changed"  # the section that notes the edits of a record
 OPTIONS = "options"  # the section that describes the table itself, by the name of an option in place of an id
 DEFAULT_MARKS = "$gossamer.defaults"  # below it: the first two keys of a default's path
 

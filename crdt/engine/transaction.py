@@ -9,7 +9,7 @@ from gossamer.crdt.core.causal import Op, Store
 from gossamer.crdt.core.clock import ONE
 from gossamer.crdt.core.errors import TransactionOpen
 from gossamer.crdt.core.hlc import WEAK_STAMPS
-from gossamer.crdt.core.marks import PARTS, RECORDS, TABLE_MARKS, subject_of
+from gossamer.crdt.core.marks import CHANGED, PARTS, RECORDS, TABLE_MARKS, subject_of
 from gossamer.crdt.core.path import (
     Route,
     Step,
@@ -278,8 +278,8 @@ class Transaction:
     def _prune_tables(self) -> None:
         for key in self._tables:
             self._doc.settle((key,), True)
-            self._doc.settle((TABLE_MARKS + key, RECORDS), True)
-            self._doc.settle((TABLE_MARKS + key, PARTS), True)
+            for section in (RECORDS, PARTS, CHANGED):
+                self._doc.settle((TABLE_MARKS + key, section), True)
 
     def _remember_deleted(self, children: dict[Any, Slot], key: Step) -> None:
         self._grown = None

@@ -9,16 +9,16 @@ from typing import Any, Literal, NamedTuple
 import msgspec
 
 from gossamer.crdt.core.errors import ChangeTooLarge, InvalidValue
-from gossamer.crdt.core.marks import PARTS, RECORDS, TABLE_MARKS, key_for
+from gossamer.crdt.core.marks import CHANGED, PARTS, RECORDS, TABLE_MARKS, key_for
 from gossamer.crdt.core.path import Name
 from gossamer.crdt.defaults.marks import Keys, shown_at
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.export.content import DEFAULT, NIL, Content, content_of, fingerprint
 from gossamer.crdt.export.writes import delete_key, finish, write_key
 from gossamer.crdt.tables.item_marks import Fields, ItemMarks, has_items
-from gossamer.crdt.tables.reading import ABSENT, CHANGED, Kind, StoredRecord
+from gossamer.crdt.tables.reading import ABSENT, Kind, StoredRecord
 from gossamer.crdt.tables.trash import deletion_of, has_trash, trash_records, undelete_record
-from gossamer.crdt.tables.writing import created_part, remove_remnants
+from gossamer.crdt.tables.writing import created_part, mark_edit, remove_record_mark, remove_remnants
 from gossamer.crdt.types.map import MapStore, delete
 from gossamer.crdt.types.objects import Map
 from gossamer.crdt.types.register import RegisterStore, assign, is_weak
@@ -67,7 +67,7 @@ def read_record(doc: DocumentWriter, key: str, id: str) -> ExportedRecord:
     marks = DELETED
     if writes != [NIL]:
         stored = StoredRecord(doc, key, id)
-        if stored.value is ABSENT and not writes:  # it has expired, whatever a concurrent fill has left
+        if stored.value is ABSENT and not writes:  # it has expired, whatever a concurrent write has left
             return NO_RECORD
         if writes and not stored.creations:  # a migration has inserted it, and lost to a delete
             return ExportedRecord(None, DELETED)
@@ -148,6 +148,7 @@ def _write(doc: DocumentWriter, key: str, id: str, current: ExportedRecord, want
         _mark_changed(doc, key, id, current, wanted)
         _mark_parts(doc, key, id, current.marks, wanted.marks)
         _mark_items(doc, key, id, current.marks, wanted.marks)
+        mark_edit(StoredRecord(doc, key, id))
         edited = read_record(doc, key, id)
         if edited.marks == wanted.marks and fingerprint(edited.content) == fingerprint(wanted.content):
             return
@@ -165,7 +166,7 @@ def _write(doc: DocumentWriter, key: str, id: str, current: ExportedRecord, want
     elif wanted.marks.state == "deleted":
         assign(doc, mark, None)
     else:
-        delete(doc, mark)
+        remove_record_mark(doc, key, id)
         _mark_parts(doc, key, id, UNMARKED, wanted.marks)
     _mark_items(doc, key, id, UNMARKED, wanted.marks)
 

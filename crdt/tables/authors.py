@@ -11,9 +11,9 @@ from typing import Any, NamedTuple
 
 from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from gossamer.crdt.core.hlc import CLOCK_SET_S, DEFAULT_STAMPS, LOGICAL_BITS, WEAK_STAMP_MAX, WEAK_STAMPS
-from gossamer.crdt.core.marks import TABLE_MARKS
+from gossamer.crdt.core.marks import CHANGED, TABLE_MARKS
 from gossamer.crdt.engine.writer import DocumentWriter
-from gossamer.crdt.tables.reading import CHANGED, StoredRecord
+from gossamer.crdt.tables.reading import StoredRecord
 from gossamer.crdt.types.map import MapStore
 from gossamer.crdt.types.register import RegisterStore, Written
 

@@ -21,6 +21,7 @@ from gossamer.crdt.engine.entry_undo import Entry
 from gossamer.crdt.sequence.nested import ListStore
 from gossamer.crdt.tables.entry_values import UNREADABLE, Unusual
 from gossamer.crdt.tables.item_marks import ITEMS
+from gossamer.crdt.tables.reading import NEEDS_CREATION
 from gossamer.crdt.types.add_wins_set import SetStore
 from gossamer.crdt.types.map import MapStore
 from gossamer.crdt.types.register import RegisterStore
@@ -75,6 +76,12 @@ def item_marks_contents(parts: MapStore, id: str) -> Contents | None:
     kinds, contents = _of_map(parts, id, _body_of(parts, id))
     has_only_those = kinds == {ITEMS: MapStore.kind} and contents and contents.seqs and not contents.insertions
     return contents if has_only_those else None
+
+
+def edit_mark_contents(changed: MapStore, id: str) -> Contents | None:
+    """Examine the entry of a record in the section ``changed``. It must have only the mark that each edit writes."""
+    kinds, contents = _of_map(changed, id, _body_of(changed, id))
+    return contents if kinds == {NEEDS_CREATION: RegisterStore.kind} else None
 
 
 def _body_of(store: MapStore, id: str) -> bytes | None:

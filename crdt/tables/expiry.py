@@ -1,7 +1,8 @@
 """Implements ``Table.expire``: removes the oldest records and their tombstones, so that a log table stays bounded.
 
-It writes ordinary deletes of what this replica has seen, and stores no cutoff: one wrong call would then harm the table
-for good. Without a tombstone nothing hides what a concurrent edit brings back, so the next call removes that.
+It writes ordinary deletes of what this replica has seen, and stores no cutoff. That could keep an erased id, and would
+hide the records that a plain map writes later. Instead, each edit has a mark by which readers hide it once the record's
+creation is gone (``reading``). The next call removes these remnants.
 """
 
 from __future__ import annotations
@@ -16,13 +17,13 @@ from itertools import filterfalse
 from gossamer.crdt.core.blocks import LIVE, NOTABLE, position_of
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.hlc import LOGICAL_BITS
-from gossamer.crdt.core.marks import PARTS, RECORDS, TABLE_MARKS
+from gossamer.crdt.core.marks import CHANGED, PARTS, RECORDS, TABLE_MARKS
 from gossamer.crdt.core.paged import Paged
 from gossamer.crdt.core.value import KEY_BYTES_MAX, check_key
 from gossamer.crdt.defaults.marks import group_of, shown_at
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.tables.flat import plain_record
-from gossamer.crdt.tables.reading import ABSENT, CHANGED, maps_of
+from gossamer.crdt.tables.reading import ABSENT, maps_of
 from gossamer.crdt.tables.row_deletes import delete_rows
 from gossamer.crdt.tables.writing import delete_record, remove_remnants, write_together
 from gossamer.crdt.types.map import MapStore, delete

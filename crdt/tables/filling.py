@@ -10,13 +10,13 @@ from typing import Any
 import msgspec
 
 from gossamer.crdt.core.errors import InvalidValue
-from gossamer.crdt.core.marks import PARTS, TABLE_MARKS, key_for
+from gossamer.crdt.core.marks import CHANGED, PARTS, TABLE_MARKS, key_for
 from gossamer.crdt.core.value import VALUE_BYTES_MAX, Value, pack
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.tables.edits import is_equal
 from gossamer.crdt.tables.ignored_writes import ignored_write
 from gossamer.crdt.tables.model import Model, stored_form
-from gossamer.crdt.tables.reading import CHANGED, FILLED, StoredRecord
+from gossamer.crdt.tables.reading import FILLED, StoredRecord
 from gossamer.crdt.tables.shape import Shape
 from gossamer.crdt.tables.writing import expand_plain_value, weak_stamp, write_together
 from gossamer.crdt.typed.packing import describe

@@ -14,6 +14,8 @@ registers in a hidden map:
 - ``changed/ID/FIELD`` records who last edited a field that is not a register (``authors``), or is ``FILLED``. A
   record whose creation ``expire`` has removed is absent if it has only fields from a concurrent ``fill``.
   After an assignment it notes the field's lists in which no item repeats (``repeats``).
+- ``changed/ID/$`` is True after each edit of a record that has a creation. If ``expire`` has removed that, what is left
+  are remnants. It is False in a record that was expanded from a plain value, or restored, without a creation.
 - ``options/trash`` exists once the table was opened with a trash. Deletes then keep the fields by default.
 
 ``declared_merges`` has the exceptions for the rows of SQL.
@@ -35,7 +37,7 @@ import msgspec
 
 from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from gossamer.crdt.core.hlc import EXPANDED_STAMP, WEAK_STAMPS
-from gossamer.crdt.core.marks import DEFAULT_MARKS, PARTS, RECORDS, TABLE_MARKS, key_for
+from gossamer.crdt.core.marks import CHANGED, DEFAULT_MARKS, PARTS, RECORDS, TABLE_MARKS, key_for
 from gossamer.crdt.core.path import Name
 from gossamer.crdt.core.value import Value, pack, unpack
 from gossamer.crdt.defaults.copies import copies_at, excess
@@ -53,8 +55,8 @@ from gossamer.crdt.types.placeholders import EMPTY
 from gossamer.crdt.types.register import RegisterStore, Written, is_weak
 from gossamer.crdt.types.text import TextStore
 
-CHANGED = "changed"
 FILLED = "filled"
+NEEDS_CREATION = "$"
 TRASH = "trash"
 REPEATED = -1  # the ``amount`` in the mark of a part that only repeats the trash mark; stored data has such marks
 ABSENT: Any = object()  # stands for a missing record or field, since None is a valid value
@@ -75,6 +77,7 @@ class _TrashMark(msgspec.Struct):
 
 
 _DELETED = pack(None)
+_TRUE = pack(True)
 _decode_trash_mark = msgspec.msgpack.Decoder(_TrashMark).decode
 _decode_part = msgspec.msgpack.Decoder(RecordPart).decode
 _decode_parts = msgspec.msgpack.Decoder(list[RecordPart]).decode
@@ -135,6 +138,7 @@ class StoredRecord:
         self.store = store
         marks = doc._root.child(TABLE_MARKS + key, MapStore)
         is_deleted = marks is not None and not self._read_marks(marks, id, reads_trash)
+        is_deleted = is_deleted or (self.created_with is None and self._has_lost_its_creation())
         if type(store) is MapStore:
             if not is_deleted and not self._has_only_filled_fields(store):
                 self.value = self._with_empty_parts(self._fields(store, ()))
@@ -199,6 +203,11 @@ class StoredRecord:
                 elif not may_be_removed or shown_at(self.doc, (*self.path, *path)) is not None:
                     self.parts[path] = kind
             self.created_with = frozenset(self.parts)
+
+    def _has_lost_its_creation(self) -> bool:
+        key, id = self.path
+        mark = self.doc.find((TABLE_MARKS + key, CHANGED, id, NEEDS_CREATION), RegisterStore)
+        return mark is not None and {raw for _, _, raw in mark.writes} == {_TRUE}
 
     def _has_only_filled_fields(self, store: MapStore) -> bool:
         key, id = self.path

@@ -11,13 +11,20 @@ from typing import Any, NamedTuple
 
 from gossamer.crdt.core.actors import ACTOR_BYTES_MAX
 from gossamer.crdt.core.clock import INDEX_BITS
-from gossamer.crdt.core.marks import PARTS, RECORDS, TABLE_MARKS
+from gossamer.crdt.core.marks import CHANGED, PARTS, RECORDS, TABLE_MARKS
 from gossamer.crdt.core.rows import PACKED_NONE, register_body
 from gossamer.crdt.engine.entry_undo import Entry
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.sequence.nested import PurgeValues
 from gossamer.crdt.sequence.purge import Purge
-from gossamer.crdt.tables.entry_contents import Contents, Insertion, item_marks_contents, mark_contents, record_contents
+from gossamer.crdt.tables.entry_contents import (
+    Contents,
+    Insertion,
+    edit_mark_contents,
+    item_marks_contents,
+    mark_contents,
+    record_contents,
+)
 from gossamer.crdt.tables.flat import first_absent, may_bypass, other_marks
 from gossamer.crdt.types.map import Delete, MapStore
 from gossamer.crdt.types.register import RegisterStore, Write
@@ -31,6 +38,8 @@ UTF8_BYTES = 4  # at most, for a code point
 
 
 _PURGES: dict[str, type[Purge]] = {"list": PurgeValues, "text": PurgeText}
+# The sections in which only some records have an entry, in the order in which ``writing`` deletes those.
+_OPTIONAL = {PARTS: item_marks_contents, CHANGED: edit_mark_contents}
 
 
 class _Maps(NamedTuple):
@@ -38,7 +47,7 @@ class _Maps(NamedTuple):
 
     table: MapStore
     marks: MapStore
-    parts: MapStore | None
+    optional: dict[str, MapStore]  # by section
 
 
 class _Record(NamedTuple):
@@ -46,7 +55,7 @@ class _Record(NamedTuple):
 
     fields: Contents
     mark: Contents
-    item_marks: Contents | None
+    optional: dict[str, Contents]
 
 
 def delete_rows(doc: DocumentWriter, key: str, ids: list[str], leaves_marks: bool = True) -> int:
@@ -63,8 +72,10 @@ def delete_rows(doc: DocumentWriter, key: str, ids: list[str], leaves_marks: boo
     marks = sections.children.get(RECORDS)
     if type(marks) is not MapStore:
         return 0
-    maps = _Maps(table, marks, sections.child(PARTS, MapStore))
-    ids = first_absent(ids[:DELETED_MAX], [slot for slot in other_marks(doc, key) if slot is not maps.parts])
+    optional = {section: store for section in _OPTIONAL if (store := sections.child(section, MapStore)) is not None}
+    maps = _Maps(table, marks, optional)
+    others = [slot for slot in other_marks(doc, key) if all(slot is not store for store in optional.values())]
+    ids = first_absent(ids[:DELETED_MAX], others)
     records = [*_deletable(doc, key, ids, maps)]
     if not records:
         return 0
@@ -84,16 +95,16 @@ def _delete(
     assert transaction is not None
     first, stamp = doc.begin_change(key, ids)
     ops: list[Any] = []
-    table, marks, parts = maps
-    for id, (fields, mark, item_marks) in zip(ids, records, strict=True):
+    table, marks, optional = maps
+    for id, (fields, mark, entries) in zip(ids, records, strict=True):
         ops.append(Delete((key, id), _seen(doc, fields.seqs), []))
         for insertion in fields.insertions:
             targets = _targets(doc, insertion, first + len(ops))
             ops.append(_PURGES[insertion.kind]((key, id, *insertion.path), targets, []))
         _replace(table, id, None)
-        if parts is not None and item_marks is not None:
-            ops.append(Delete((TABLE_MARKS + key, PARTS, id), _seen(doc, item_marks.seqs), []))
-            _replace(parts, id, None)
+        for section, contents in entries.items():
+            ops.append(Delete((TABLE_MARKS + key, section, id), _seen(doc, contents.seqs), []))
+            _replace(optional[section], id, None)
         path = (TABLE_MARKS + key, RECORDS, id)
         if leaves_marks:
             _replace(marks, id, _tombstone(doc, marks, first + len(ops), stamp))
@@ -102,8 +113,8 @@ def _delete(
             _replace(marks, id, None)
             ops.append(Delete(path, _seen(doc, mark.seqs), []))
     former = [(table, [it.fields.entry for it in records]), (marks, [it.mark.entry for it in records])]
-    if parts is not None:
-        former.append((parts, [None if it.item_marks is None else it.item_marks.entry for it in records]))
+    for section, store in optional.items():
+        former.append((store, [it.optional[section].entry if section in it.optional else None for it in records]))
     transaction.note_entries(key, ids, ops, former)
 
 
@@ -142,7 +153,7 @@ def _targets(doc: DocumentWriter, insertion: Insertion, seq: int) -> list[int]:
 def _deletable(doc: DocumentWriter, key: str, ids: list[str], maps: _Maps) -> Iterator[_Record]:
     """Yield the first records, as long as dropping their entries is all there is to do."""
     size = 0
-    with_parts = () if maps.parts is None else maps.parts.present(ids)
+    present = {section: store.present(ids) for section, store in maps.optional.items()}
     for id in ids:
         mark = mark_contents(maps.marks, id)
         fields = None if mark is None else record_contents(maps.table, id)
@@ -154,12 +165,14 @@ def _deletable(doc: DocumentWriter, key: str, ids: list[str], maps: _Maps) -> It
         size += 2 * op_bytes + AUTHOR_BYTES * (len(fields.seqs) + len(mark.seqs))
         for insertion in fields.insertions:
             size += op_bytes + UTF8_BYTES * len("/".join(insertion.path))
-        item_marks = None
-        if maps.parts is not None and id in with_parts:
-            item_marks = item_marks_contents(maps.parts, id)
-            if item_marks is None:
-                return
-            size += op_bytes + AUTHOR_BYTES * len(item_marks.seqs)
+        entries = {}
+        for section, store in maps.optional.items():
+            if id in present[section]:
+                contents = _OPTIONAL[section](store, id)
+                if contents is None:
+                    return
+                entries[section] = contents
+                size += op_bytes + AUTHOR_BYTES * len(contents.seqs)
         if size > DELETED_BYTES_MAX:
             return
-        yield _Record(fields, mark, item_marks)
+        yield _Record(fields, mark, entries)

@@ -16,7 +16,7 @@ from typing import Any
 
 from gossamer.crdt.core.errors import ChangeTooLarge, InvalidValue
 from gossamer.crdt.core.hlc import EXPANDED_STAMP
-from gossamer.crdt.core.marks import PARTS, RECORDS, TABLE_MARKS, key_for
+from gossamer.crdt.core.marks import CHANGED, PARTS, RECORDS, TABLE_MARKS, key_for
 from gossamer.crdt.core.path import Name, Route, Step, as_wire, below
 from gossamer.crdt.core.value import Value
 from gossamer.crdt.defaults.marks import Keys, group_of, mark_of, shown_at
@@ -25,7 +25,7 @@ from gossamer.crdt.sequence.nested import ListStore
 from gossamer.crdt.tables.edits import EditOrigin, ListAsRead, edit_list, edit_object, is_equal, is_same
 from gossamer.crdt.tables.item_marks import LACKS, Fields, ItemMarks, split_lacking, value_at, without_lacking
 from gossamer.crdt.tables.purging import purge_fields
-from gossamer.crdt.tables.reading import ABSENT, CHANGED, StoredRecord
+from gossamer.crdt.tables.reading import ABSENT, NEEDS_CREATION, StoredRecord
 from gossamer.crdt.tables.repeats import changed_mark, has_repeats
 from gossamer.crdt.tables.shape import REGISTER, Shape
 from gossamer.crdt.tables.spelling import is_respelled, respell
@@ -59,6 +59,24 @@ def remove_remnants(doc: DocumentWriter, key: str, id: str, *, is_replaced: bool
     delete(doc, (TABLE_MARKS + key, CHANGED, id))
     for section in ("copies", "removed", "carried"):
         delete(doc, (*group_of((key, id)), section))
+
+
+def mark_edit(stored: StoredRecord) -> None:
+    """Note that the writes of this change are no record without its creation, which ``expire`` may be removing.
+
+    Each edit repeats this, since ``expire`` also removes the marks of the edits that it has seen.
+    """
+    key, id = stored.path
+    has_fields = stored.store is None or type(stored.store) is MapStore  # else see ``expand_plain_value``
+    # A replica of 0.8 would show the remnants, and an assignment there would only edit them.
+    if stored.creations and has_fields and not stored.doc.has_older_replicas():
+        assign(stored.doc, (TABLE_MARKS + key, CHANGED, id, NEEDS_CREATION), True)
+
+
+def remove_record_mark(doc: DocumentWriter, key: str, id: str) -> None:
+    """Make this a record without a creation, which the marks of earlier or concurrent edits must not hide."""
+    delete(doc, (TABLE_MARKS + key, RECORDS, id))
+    assign(doc, (TABLE_MARKS + key, CHANGED, id, NEEDS_CREATION), False)
 
 
 def write_together(
@@ -139,6 +157,7 @@ class RecordWriter:
         ]
         key, id = self._stored.path
         with self._together():
+            first = self._doc.upcoming
             expand_plain_value(self._stored)
             self._remove_repeats(changed)
             self._edit_map((), self._shape, old, new, self._stored.value)
@@ -148,6 +167,8 @@ class RecordWriter:
             for field in changed:
                 if self._shape.at(field).kind_for(new[field]) != "register":
                     assign(self._doc, (TABLE_MARKS + key, CHANGED, id, field), changed_mark(field, lengths))
+            if self._doc.upcoming != first:
+                mark_edit(self._stored)
 
     def _remove_repeats(self, fields: list[str]) -> None:
         """Remove the hidden repeats from all lists in these fields, since their new marks would show them again."""
@@ -165,7 +186,7 @@ class RecordWriter:
         return {path: len(items) for path, items in lists.items() if not has_repeats(items)}
 
     def _set_register(self, changed: list[str], old: dict[str, Value], new: dict[str, Value]) -> bool:
-        """Write an edit of one register, which needs no transaction. For any other edit, only return False."""
+        """Write an edit of one register, which changes no part. For any other edit, only return False."""
         if len(changed) > 1:
             return False
         (field,) = changed
@@ -176,7 +197,9 @@ class RecordWriter:
         if is_respelled(self._shape.at(field), old[field], new[field]):
             return False
         try:
-            assign(self._doc, (*self._stored.path, field), new[field])
+            with self._together():
+                assign(self._doc, (*self._stored.path, field), new[field])
+                mark_edit(self._stored)
         except InvalidValue as wrong:
             wrong.below(field)
             raise
@@ -363,10 +386,12 @@ def write_lacking(stored: StoredRecord, shape: Shape, value: dict[str, Value]) -
     # Inside a default, which is one value, there is no place for a field.
     lacking = [(path, field, entry) for path, field, entry in lacking if _is_live_map(doc, path[:-1])]
     for is_register in (True, False):
+        entries = [(path, entry) for path, field, entry in lacking if (field.kind == "register") == is_register]
         with doc.weakly(weak_stamp(doc, is_register)):
-            for path, field, entry in lacking:
-                if (field.kind == "register") == is_register:
-                    assign(doc, as_wire(path), entry)
+            for path, entry in entries:
+                assign(doc, as_wire(path), entry)
+            if entries:
+                mark_edit(stored)
 
 
 def weak_stamp(doc: DocumentWriter, is_register: bool) -> int:
@@ -407,7 +432,7 @@ def expand_plain_value(stored: StoredRecord) -> None:
     """Make a map of a record that was written as one value, through a plain map."""
     key, id = stored.path
     if stored.store is not None and type(stored.store) is not MapStore:
-        delete(stored.doc, (TABLE_MARKS + key, RECORDS, id))
+        remove_record_mark(stored.doc, key, id)
         stored.doc.expand((key, id), "map", stored.value)
 
 

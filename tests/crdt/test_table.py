@@ -54,7 +54,8 @@ def test_only_differences_are_written():
     with cards.edit(id) as card:
         card.weight = 2.5
     (change,) = doc.changes_since(before)
-    assert len(change.item()) < 100
+    assert [op.path for op in change.ops] == [("cards", id, "weight"), ("$gossamer/cards", "changed", id, "$")]
+    assert len(change.item()) < 110
 
 
 @pytest.mark.parametrize(

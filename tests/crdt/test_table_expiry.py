@@ -74,7 +74,7 @@ class Oracle:
             writes = [(field, value) for _, at, field, value in self.live() if at == id]
             marks = {value for field, value in writes if field == MARK}
             fields = {field: value for field, value in writes if field != MARK}
-            if fields and marks != {"deleted"}:
+            if "created" in marks:
                 records[id] = Reading(**fields)
         return records
 
@@ -114,6 +114,8 @@ def test_replicas_equal_an_oracle_through_concurrent_edits_and_late_records(seed
                 disk.compact(doc)
         assert dict(table.items()) == oracle.records()
         assert len(table) == len(oracle.records())
+        assert [other for other in IDS if other in table] == list(table) == list(oracle.records())
+        assert table.count({"low": 0}) == 0  # the default, which only a partial record would show
     docs = [doc for doc, _ in replicas]
     sync(*docs)
     docs[0].table("t", Reading).expire(before=IDS[-1] + "z")
@@ -123,7 +125,7 @@ def test_replicas_equal_an_oracle_through_concurrent_edits_and_late_records(seed
 
 @pytest.mark.usefixtures("small_blocks")
 @pytest.mark.parametrize("seed", SEEDS)
-def test_the_next_call_removes_what_edits_of_any_type_bring_back(seed):
+def test_concurrent_edits_of_any_type_stay_hidden_until_the_next_call_removes_them(seed):
     rng, disk = Random(seed), Disk()
     names = tuple(rng.sample(list(FIELDS), 3))
     model = model_with(rng.choice(LIBRARIES), names)
@@ -140,7 +142,9 @@ def test_the_next_call_removes_what_edits_of_any_type_bring_back(seed):
     kept = {id: edited[id] for id in "fgh"}
     assert trimmed.expire(before="f") == 4
     sync(*docs)
-    assert trimmed["c-late"] == model()
+    for doc, table in zip(docs, (trimmed, edited), strict=True):
+        assert (dict(table.items()), table.invalid()) == ({"c-late": model(), **kept}, {})
+        assert list(json.loads(doc.export())["tables"]["t"]) == ["c-late", *kept]
 
     if seed % 2:
         disk.compact(docs[0])
@@ -153,6 +157,78 @@ def test_the_next_call_removes_what_edits_of_any_type_bring_back(seed):
         assert {id for section in sections for id in section.children} == set(kept)
     clock = docs[0].clock
     assert (trimmed.expire(before="f"), docs[0].clock) == (0, clock)
+
+
+def shared_record():
+    docs = Document("x"), Document("y")
+    docs[0].table("t", Reading)["a"] = Reading(1, 2)
+    sync(*docs)
+    return docs
+
+
+def assign_a_field(doc):
+    doc.table("t", Reading)["a"] = Reading(1, 3)
+
+
+def store_a_new_default(doc):
+    later = make_dataclass("Later", [("unit", str, "C")], bases=(Reading,))
+    doc.table("t", later)["a"] = later(1, 2)
+
+
+def restore_an_edit(doc):
+    other, _ = shared_record()
+    assign_a_field(other)
+    doc.restore(other.export())
+
+
+@pytest.mark.parametrize("write", [assign_a_field, store_a_new_default, restore_an_edit])
+def test_a_concurrent_write_stays_hidden_and_the_id_can_be_used_again(write):
+    docs = trimmed, edited = shared_record()
+    trimmed.table("t", Reading).expire(before="b")
+    write(edited)
+    sync(*docs)
+    assert trimmed.get("t")
+    assert [dict(doc.table("t", Reading)) for doc in docs] == [{}, {}]
+    edited.table("t", Reading)["a"] = Reading(0, 3)
+    sync(*docs)
+    assert [dict(doc.table("t", Reading)) for doc in docs] == [{"a": Reading(0, 3)}] * 2
+
+
+def test_a_plain_map_can_write_records_below_the_limit():
+    docs = trimmed, edited = shared_record()
+    table = trimmed.table("t", Reading)
+    table.expire(before="z")
+    assign_a_field(edited)
+    sync(*docs)
+    del trimmed.map("t")["a"]  # a plain map shows the remnants, as after ``del``
+    trimmed.map("t")["a"] = {"low": 5, "high": 6}
+    trimmed.map("t").map("b")["low"] = 5
+    assert dict(table) == {"a": Reading(5, 6), "b": Reading(5)}
+    table.update({id: Reading(7, 8) for id in "ab"})
+    assert dict(table) == {id: Reading(7, 8) for id in "ab"}
+
+
+@pytest.mark.parametrize("has_expired", [False, True])
+def test_an_edit_does_not_hide_a_record_that_a_plain_map_has_replaced(has_expired):
+    docs = replaced, edited = shared_record()
+    if has_expired:
+        replaced.table("t", Reading).expire(before="b")
+    else:
+        del replaced.map("t")["a"]
+    replaced.map("t")["a"] = {"low": 5, "high": 6}
+    replaced.table("t", Reading)["a"] = Reading(7, 6)
+    assign_a_field(edited)
+    sync(*docs)
+    assert [doc.table("t", Reading)["a"].low for doc in docs] == [7, 7]
+
+
+def test_an_edit_hides_nothing_that_an_older_replica_would_show():
+    docs = trimmed, edited = shared_record()
+    edited.has_older_replicas = lambda: True
+    trimmed.table("t", Reading).expire(before="b")
+    assign_a_field(edited)
+    sync(*docs)
+    assert dict(trimmed.table("t", Reading)) == {"a": Reading(0, 3)}
 
 
 def test_a_time_applies_only_to_the_ids_of_add():
