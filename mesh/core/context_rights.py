@@ -84,7 +84,9 @@ class ContextRights:
 
         Call this before storing data that would stay public if it is. An issuer may be the first node of its mesh.
         """
-        if namespace in (None, "default") or self.admission is None or self.admission.trust.is_mixed:
+        if namespace is None or namespace == "default" or self.is_private(namespace):
+            return
+        if self.admission is None or self.admission.trust.is_mixed:
             return
         if self.admission.arrival_left_s() is not None:
             raise TryAgain(
