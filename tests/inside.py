@@ -58,6 +58,7 @@ stack = attrgetter("_runtime.stack")
 streams = attrgetter("_runtime.delivery.streams")
 tell = attrgetter("_on_fact")
 topics = attrgetter("_runtime.topics")
+write_for_one_turn = attrgetter("_write_for_one_turn")
 
 # Messages
 at_work = attrgetter("_feeds")

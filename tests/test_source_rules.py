@@ -120,6 +120,7 @@ DOORS = (
     "mesh/extensions/backup/file.py",  # when a real file was made
     "mesh/extensions/backup/encryption.py",  # a thread encrypts a real file
     "mesh/cli/input/times.py",  # what `--since 1d` means now
+    "mesh/cli/input/import_ids.py",  # the ids of a command's import, which no simulation runs
     "mesh/extensions/http/tls.py",  # whether a certificate has expired
     "mesh/extensions/http/token_file.py",  # how long ago a real file has changed
     "mesh/extensions/gateway/http/provider_keys.py",  # how old the keys of a real provider are

@@ -31,6 +31,7 @@ from gossamer.mesh.control.errors import NoNode, Refused
 from gossamer.mesh.control.session import PART_BYTES
 from gossamer.mesh.control.table_file_requests import _Import
 from gossamer.mesh.state.disk.sqlite import SqliteStorage
+from tests import inside
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.cli.test_commands import gossamer
@@ -310,7 +311,7 @@ async def test_the_node_finishes_an_import_whose_command_has_ended(node_stops: b
 
 
 async def test_a_second_run_completes_an_import_without_ids(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
-    write = _Import._write_for_one_turn
+    write = inside.write_for_one_turn(_Import)
 
     def fail_after_some(job: _Import, *arguments: Any) -> None:
         if job.written >= 3:
