@@ -77,36 +77,39 @@ nav:
       - Quick start: tutorials/quick-start.md
       - From SQLite to two sites: tutorials/sql-app.md
       - A cluster on a LAN: tutorials/lan-cluster.md
-      - Testing with the simulator: tutorials/simulator.md
-      - Real servers in the simulator: tutorials/simulator-servers.md
-      - Recipes for simulated tests: guides/simulator-recipes.md
+      - A first simulated test: tutorials/simulator.md
       - A task that survives its node: tutorials/first-task.md
   - Guides:
       - Data:
-          - Tables: guides/tables.md
-          - Queries: guides/queries.md
-          - Table recipes: guides/table-recipes.md
-          - Schema migrations: guides/schema-migrations.md
+          - SQL, SQLAlchemy and Alembic: reference/sql.md
+          - Tables of Python records: guides/tables.md
+          - Querying and searching records: guides/queries.md
+          - Cascades, history and pandas: guides/table-recipes.md
+          - Changing a record's class: guides/schema-migrations.md
           - Export and import: guides/export-import.md
-          - Blobs: guides/blobs.md
-          - Folders: guides/folders.md
-          - Partial spaces: guides/partial-spaces.md
+          - Files and attachments: guides/blobs.md
+          - Sending folders: guides/folders.md
+          - Data on only some nodes: guides/partial-spaces.md
           - Locks, leaders and keys: guides/consensus.md
-      - Messages and tasks:
-          - Messages: guides/messages.md
-          - Agents: guides/agents.md
+      - The simulator:
+          - Writing and debugging simulated tests: guides/simulator-recipes.md
+          - Databases and other real servers: tutorials/simulator-servers.md
+      - Work on other machines:
+          - Commands and batch jobs: guides/commands.md
           - Deploying services: guides/services.md
-          - A service for many users: guides/many-users.md
-          - Crews: guides/crews.md
-          - Commands on other machines: guides/commands.md
+      - Tasks and messages:
           - Tasks: guides/tasks.md
-          - Retries and timeouts: guides/retries.md
+          - Retries, rate limits and timeouts: guides/retries.md
+          - Schedules and nightly jobs: guides/schedules.md
           - Undoing a task: guides/sagas.md
-          - Schedules: guides/schedules.md
           - From Celery and Temporal: guides/from-celery-and-temporal.md
+          - Messages: guides/messages.md
+          - Agents and quotas: guides/agents.md
+          - Crews of worker processes: guides/crews.md
+          - A service for many users: guides/many-users.md
       - Your app:
           - Clients: guides/clients.md
-          - Embedding in an app: guides/embedding.md
+          - Several processes and sync status: guides/embedding.md
           - Tasks in a web app: guides/web-apps.md
           - Tables in a web app: guides/web-tables.md
           - Events, hooks and logs: guides/events-and-logs.md
@@ -114,7 +117,7 @@ nav:
           - Extensions: guides/extensions.md
   - Operations:
       - Set up:
-          - Pairing machines: operations/pairing.md
+          - Pairing machines, networks and ports: operations/pairing.md
           - Running as a service: operations/service.md
           - Configuration: operations/configuration.md
           - Several sites with a hub: operations/sites.md
@@ -122,12 +125,12 @@ nav:
           - Windows: operations/windows.md
           - Voters: operations/voters.md
       - Maintain:
-          - Deploying a change: operations/deploying.md
+          - Deploying new task code: operations/deploying.md
           - Upgrading gossamer: operations/upgrading.md
           - Backup and restore: operations/backup.md
           - Erasing deleted data: operations/erasure.md
           - Finished tasks and the archive: operations/archive.md
-          - Tuning and size limits: operations/tuning.md
+          - Disk space, memory and size limits: operations/tuning.md
       - Control access:
           - Invitations: operations/invitations.md
           - Roles and grants: operations/roles.md
@@ -166,15 +169,14 @@ nav:
       - Settings: reference/settings.md
       - Errors: reference/errors.md
       - Metrics: reference/metrics.md
-      - The simulator: reference/simulator.md
+      - The simulator in detail: reference/simulator.md
       - A2A and MCP in detail: reference/gateways.md
       - Command line: reference/command-line.md
       - All commands: reference/commands.md
-      - Value types: reference/value-types.md
-      - Typed values: reference/typed-values.md
+      - Counters, sets, lists and other CRDTs: reference/value-types.md
+      - Types of fields, arguments and results: reference/typed-values.md
       - Task states and limits: reference/task-limits.md
       - Message limits: reference/message-limits.md
-      - SQL connections: reference/sql.md
       - Table, query and file limits: reference/data-limits.md
       - Guarantees: reference/guarantees.md
       - Performance: reference/performance.md
