@@ -1,7 +1,8 @@
 """Fills the figures of a run into the templates.
 
 ``{bench: what}`` is our figure. ``{bench: what; a; b}`` is a row's cells with ours and those of the references.
-A reference without a name leaves its cell empty.
+A reference without a name leaves its cell empty. ``{bench: what = a}`` is the figure of one reference, and
+``{bench: what, *}`` a row's cells for each way to a node.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from pathlib import Path
 
 from bench.performance.run import ROOT, US, Run
 
+PLACES = ("node", "host", "guest", "join")
 README_TABLE = re.compile(r"^\| what \| gossamer \| peer \| \|\n(?:\|.*\n)+", re.MULTILINE)
 
 
@@ -26,6 +28,10 @@ def texts(run: Run) -> dict[Path, str]:
 def _fill(template: str, run: Run) -> str:
     def cells(placeholder: re.Match[str]) -> str:
         name, *references = placeholder[1].split("; ")
+        if name.endswith("*"):
+            return " | ".join(run.text(name.replace("*", place)) for place in PLACES)
+        if " = " in name:
+            return run.text(*name.split(" = "))
         return " | ".join(who and run.text(name, who) for who in (US, *references))
 
     text = Path(__file__).with_name(template).read_text(encoding="utf-8")

@@ -18,11 +18,12 @@ SAVED = Path(__file__).with_name("run.json")
 US = "gossamer"
 PACKAGED = (
     "discovery", "broadcast", "replication", "join", "messages", "agents", "letters", "tasks", "consensus",
-    "crdt rates states", "tables", "tables --large", "sql", "shared_folder", "embedded registers", "sim",
+    "crdt rates states", "tables", "tables --large", "shared_folder", "embedded registers", "sim",
     "size --plots docs/reference/plots", "idle",
 )  # fmt: skip
-BENCHES = (*(f"gossamer.bench.{bench}" for bench in PACKAGED), "bench.cluster")
-LIBRARIES = ("eclipse-zenoh", "pyzmq", "ray", "dbos", "temporalio", "pycrdt", "loro", "simloop")
+UNPACKAGED = ("reads 100000", "writes", "orm guest", "commands", "cluster")
+BENCHES = (*(f"gossamer.bench.{bench}" for bench in PACKAGED), *(f"bench.{bench}" for bench in UNPACKAGED))
+LIBRARIES = ("eclipse-zenoh", "pyzmq", "ray", "dbos", "temporalio", "pycrdt", "loro", "simloop", "sqlalchemy", "pandas")
 SERVERS = ("etcd", "nats-server", "temporal")
 LOAD_MAX = 0.5
 
@@ -70,7 +71,7 @@ class Run:
 def _check_machine() -> None:
     if sys.version_info < (3, 12):
         sys.exit("simloop needs Python 3.12 or later: make performance PYTHON=python3.12 VENV=.venv-bench")
-    if absent := [server for server in SERVERS if shutil.which(server) is None]:
+    if absent := [program for program in (*SERVERS, "parallel") if shutil.which(program) is None]:
         sys.exit(f"put these on PATH first: {', '.join(absent)}")
     if (load := os.getloadavg()[0]) > LOAD_MAX:
         sys.exit(f"this machine has a load of {load:.1f}: end its other work, and try again in a minute")
