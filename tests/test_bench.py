@@ -30,7 +30,8 @@ def test_what_shows_lines_is_on_the_list_and_nothing_else_is() -> None:
 def test_references_are_what_the_extra_installs() -> None:
     extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
     wanted = extras["bench"] + extras["others"] + extras["speed"]
-    assert {re.split(r"[^\w-]", each)[0] for each in wanted} - {"gossamer", "matplotlib"} == set(REFERENCES.values())
+    no_rivals = {"gossamer", "matplotlib", "pandas", "sqlalchemy"}  # the performance page needs these
+    assert {re.split(r"[^\w-]", each)[0] for each in wanted} - no_rivals == set(REFERENCES.values())
 
 
 def test_a_bench_that_is_none_is_named_and_nothing_runs(
