@@ -71,6 +71,10 @@ class AppModules:
         """Whether the module is in a package that the test has named, as the program or in ``reload``."""
         return _is_within(str(name), self.program + self.reloaded)
 
+    def is_shared(self, name: str) -> bool:
+        """Whether the module is in a package that the test has named in ``share``."""
+        return _is_within(name, self.shared)
+
     def is_test(self, name: str) -> bool:
         """Whether the module is one of the test's own."""
         own_name = name.rpartition(".")[2]
@@ -91,7 +95,7 @@ class AppModules:
         """Whether this module is loaded anew. ``with_package`` is the answer of ``reloads_package``."""
         if not with_package and not _is_within(name, self.reloaded):
             return False
-        if package_of(name) in _ALWAYS_SHARED or _is_within(name, self.shared) or _is_extension(file):
+        if package_of(name) in _ALWAYS_SHARED or self.is_shared(name) or _is_extension(file):
             return False
         return name == self.main or is_of_library(file) or not self.is_test(name)
 

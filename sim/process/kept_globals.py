@@ -1,0 +1,58 @@
+"""Refuses a restart at which a function of the test would find the globals that the app's last process has left.
+
+Such a function uses the test's copy of the app, so an app that keeps its data only in memory would pass a crash test.
+"""
+
+from __future__ import annotations
+
+import sys
+from functools import cached_property
+from types import ModuleType
+
+from gossamer.sim.base.errors import NotSimulated
+from gossamer.sim.loop.bound import globals_of
+from gossamer.sim.process.app_modules import file_of
+from gossamer.sim.process.entry_point import EntryPoint
+from gossamer.sim.process.module_state import ModuleState, modules_used_by
+
+VALUES_MAX = 200  # compared in one global. It is done around each turn, to tell the process's changes from others'
+NAMES_SHOWN_MAX = 5
+
+
+class KeptGlobals:
+    """The app's globals that outlive the processes of one program."""
+
+    def __init__(self, entry: EntryPoint) -> None:
+        self._entry = entry
+        self._state: ModuleState | None = None  # of the last process
+
+    def on_start(self, label: str) -> ModuleState | None:
+        """Return what the new process has to watch, if anything. Raises ``NotSimulated``."""
+        if not self._modules:
+            return None
+        if self._state is not None and (names := self._state.still_changed()):
+            raise NotSimulated(self._refusal(label, names))
+        shared = [module for name, module in [*sys.modules.items()] if self._entry.app.is_shared(name)]
+        values = [value for module in shared for value in globals_of(module).values()]
+        self._state = ModuleState(self._modules, shared=values, values_max=VALUES_MAX)
+        return self._state
+
+    @cached_property
+    def _modules(self) -> list[ModuleType]:
+        """Those that a start would load anew, if the program were not a function of the test."""
+        app = self._entry.app
+        used = modules_used_by(self._entry.run, app.is_test) if app.keeps_imported else []
+        return [module for module in used if app.reloads(module.__name__, file_of(module), with_package=True)]
+
+    def _refusal(self, label: str, names: list[str]) -> str:
+        modules = [module.__name__ for module in self._modules]
+        owners = {max((module for module in modules if name.startswith(f"{module}.")), key=len) for name in names}
+        shown = ", ".join(names[:NAMES_SHOWN_MAX]) + (" and more" if len(names) > NAMES_SHOWN_MAX else "")
+        first = min(owners)
+        share = ", ".join(f'"{owner}"' for owner in sorted(owners))
+        return (
+            f"{label} would start again with what its last process left in the global {shown}, which a real restart "
+            "loses. Its program is a lambda, a function or an object of the test, so the app is not loaded anew. "
+            f"Pass the app's own function, as in {first}.main or partial({first}.main, 80). "
+            f"If the global may survive, pass share=[{share}]"
+        )
