@@ -324,14 +324,14 @@ def test_the_id_of_an_expired_record_goes_once_each_writer_of_its_counters_has_c
     assert b"customer" not in ann.snapshot()
 
 
-@pytest.mark.xfail(
-    strict=True, reason="only its own actor may discard a counter row, since a closed log can still grow"
-)
-def test_the_id_of_an_expired_record_goes_if_a_writer_of_its_counter_has_ended() -> None:
+def test_only_the_id_of_an_expired_record_stays_if_a_writer_of_its_counter_has_ended() -> None:
+    """As the guide to erasure says. Only its own actor may discard a counter's row, since a closed log can grow."""
     ann, script = apart("ann", "script")
-    script.table("orders", Order)["customer"] = new_order("o")
+    script.table("orders", Order)["customer"] = new_order("private")
     tell(script, ann)
     ann.retire("script")
     ann.table("orders", Order).expire(before="d")
     ann.collect_garbage()
-    assert b"customer" not in ann.snapshot()
+    assert not ann.table("orders", Order)
+    assert b"private" not in ann.snapshot()
+    assert b"customer" in ann.snapshot()
