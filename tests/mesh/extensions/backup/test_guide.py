@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import json
 import os
 import re
@@ -11,11 +12,13 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from gossamer import Node
 from tests.mesh.cli.nodes import Nodes, read_until, until
 from tests.test_docs import ROOT, blocks
 
@@ -23,7 +26,8 @@ NAMES = ("office", "hall", "cellar", "attic", "porch")
 ON_LOOPBACK = {"GOSSAMER_NO_DISCOVERY": "1", "GOSSAMER_LISTEN": "127.0.0.1:0"}
 PAGE = (ROOT / "docs/operations/backup.md").read_text(encoding="utf-8")
 ENCRYPTION = PAGE[PAGE.index("## Encrypt a backup") : PAGE.index("## After a restore")]
-*GUIDE, CHECK, ACCEPT_LOSS = re.findall(r"^gossamer (.*)", PAGE.replace(ENCRYPTION, ""), re.M)
+RECOVERY = PAGE[PAGE.index("### Recovering deleted data") : PAGE.index("## Encrypt a backup")]
+*GUIDE, CHECK, ACCEPT_LOSS = re.findall(r"^gossamer (.*)", PAGE.replace(ENCRYPTION, "").replace(RECOVERY, ""), re.M)
 
 
 def start_all(nodes: Nodes) -> list[subprocess.Popen[str]]:
@@ -143,6 +147,28 @@ def test_the_guide_word_for_word_with_default_directories(tmp_path: Path, monkey
                 assert run("get price") == "10"
         run(CHECK)
         run(ACCEPT_LOSS)
+
+
+@dataclass
+class Order:
+    cents: int
+
+
+@pytest.mark.slow
+def test_deleted_records_come_back_and_later_work_stays(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("shop.py").write_text(f"from dataclasses import dataclass\n{inspect.getsource(Order)}")
+    with Node("office", data="office") as node:
+        node.table("orders", Order).update({"deleted": Order(1), "changed": Order(2)})
+    subprocess.run(in_shell("gossamer backup mesh.backup --data office"), check=True)
+    with Node("office", data="office") as node:
+        orders = node.table("orders", Order)
+        del orders["deleted"]
+        orders.update({"changed": Order(20), "new": Order(3)})
+    for line in re.findall(r"^gossamer .*", RECOVERY, re.M):
+        subprocess.run(in_shell(line), check=True)
+    with Node("office", data="office") as node:
+        assert node.table("orders", Order) == {"deleted": Order(1), "changed": Order(20), "new": Order(3)}
 
 
 def in_shell(line: str) -> list[str]:
