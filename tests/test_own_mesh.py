@@ -196,14 +196,14 @@ def command(*arguments):
 def test_the_app_is_not_found():
     with pytest.raises(MeshUnreachable, match="this pytest run"), Client(timeout=0.1):
         pass
-    assert subprocess.run(command("set", "n", "1")).returncode == 3
+    assert subprocess.run(command("put", "n", "1")).returncode == 3
 
 def test_its_directory_reaches_the_app():
     with Client(data=APP, timeout=60) as client:
         assert [member.name for member in client.members()] == ["app"]
 
 def test_a_node_of_the_run_is_found():
-    with subprocess.Popen(command(*UP, "--name", "own", "--data", "own"), stdout=subprocess.PIPE) as node:
+    with subprocess.Popen(command(*UP, "own", "--data", "own"), stdout=subprocess.PIPE) as node:
         try:
             node.stdout.readline()
             with Client(timeout=60) as client:
@@ -217,7 +217,7 @@ def test_a_node_of_the_run_is_found():
 def test_a_client_or_command_that_names_no_node_finds_only_those_of_its_run(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     up = ["up", "--listen", "127.0.0.1:0"]
-    command = [sys.executable, "-m", "gossamer", *up, "--name", "app", "--data", tmp_path / "app"]
+    command = [sys.executable, "-m", "gossamer", *up, "app", "--data", tmp_path / "app"]
     with subprocess.Popen(command, env=environment(), stdout=subprocess.PIPE) as app:
         try:
             app.stdout.readline()

@@ -298,7 +298,7 @@ def test_a_key_that_others_can_read_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_restored_backup_starts_a_new_log_and_says_so(two: Loopback, tmp_path: Path) -> None:
+def test_a_restored_copy_of_a_directory_loses_no_write_and_forks_no_log(two: Loopback, tmp_path: Path) -> None:
     """Yesterday's copy of the directory: nothing it signs next collides with what it signed since."""
     first, other = two.hosts
     for _ in range(5):
@@ -316,7 +316,7 @@ def test_a_restored_backup_starts_a_new_log_and_says_so(two: Loopback, tmp_path:
     first.start()
     early = first.ask("incr", key="n", amount=100)  # perhaps before it heard from anybody
     two.all_alive(5.0)
-    eventually(lambda: any(each["event"] == "log.renewed" for each in first.events()), 5.0)
+    eventually(lambda: other.value("n") == 112, 10.0)
     two.equal(10.0)
     value = first.value("n")
     print(f"after the restore: incr said {early}, both hold {value}")

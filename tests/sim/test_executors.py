@@ -70,7 +70,8 @@ def test_a_seed_that_ends_its_process_breaks_and_the_others_run() -> None:
         results = list(swarm(f"{__file__}::ends-its-process", range(4), executor=executor))
     assert [each.seed for each in results] == [0, 1, 2, 3]
     (broken,) = [each for each in results if each.broke]
-    assert broken.seed == 2 and "ended its process twice" in broken.broke and "--seed 2" in broken.replay
+    assert broken.seed == 2 and broken.where == "process ended" and "--seed 2" in broken.replay
+    assert "exit code 3" in broken.broke
 
 
 def test_a_worker_without_the_file_says_so(tmp_path: Path) -> None:

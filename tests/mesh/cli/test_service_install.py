@@ -11,8 +11,9 @@ from typing import Any
 
 import pytest
 
+from gossamer.pytest_plugin import RUN_VARIABLE
 from tests.lan.lan import NEVER_S, eventually
-from tests.mesh.cli.test_pair import LOCAL, SECRET, admits, alive, machine, pairing
+from tests.mesh.cli.test_pair import LOCAL, SECRET, admits, machine, pairing
 from tests.mesh.cli.test_up import gossamer, process, up
 from tests.systemd import Manager, read_unit, systemd
 
@@ -32,6 +33,7 @@ def manager(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Manager
     home = tmp_path / """Zoë's 100%h "${HOME}" \\n"""
     env = machine(home / "state") | {"HOME": str(home)}
     env.pop("XDG_RUNTIME_DIR", None)
+    env.pop(RUN_VARIABLE)  # a service does not inherit it, and a command with it would ignore that node
     with systemd(env) as manager:
         monkeypatch.chdir(home)
         Path("mesh.secret").write_text(SECRET)
@@ -52,7 +54,7 @@ def failure(manager: Manager, *words: str) -> str:
 
 
 def status(manager: Manager) -> Any:
-    return json.loads(gossamer(manager.env, "status", "--json").stdout or "null")
+    return json.loads(process(manager.env, "status", "--json").stdout or "null")
 
 
 @pytest.mark.slow
@@ -65,16 +67,17 @@ def test_after_a_reboot_it_is_the_same_member(manager: Manager, tmp_path: Path) 
         manager.reboot()
         assert [status(manager)[key] for key in ("id", "name", "profile")] == [ready["id"], "pi", "quiet"]
         eventually(lambda: gossamer(desk, "call", "double", "n=21").stdout == "42\n", within_s=NEVER_S)
-        assert alive(manager.env) == {"desk", "pi"}
+        members = json.loads(process(manager.env, "members", "--json").stdout)
+        assert {row["name"] for row in members if row["state"] == "alive"} == {"desk", "pi"}
 
         assert "-- run FILE" in install(manager)
-        assert "service uninstall" in gossamer(manager.env, "leave").stderr
+        assert "service uninstall" in process(manager.env, "leave").stderr
         assert status(manager) is None
         manager.reboot()
         assert status(manager)["id"] == ready["id"]
 
         for _ in range(2):
-            assert gossamer(manager.env, "service", "uninstall").returncode == 0
+            assert process(manager.env, "service", "uninstall").returncode == 0
             assert status(manager) is None and not manager.unit.exists()
             manager.reboot()
 
@@ -98,7 +101,7 @@ def test_the_unit_has_the_effective_settings_of_the_last_start(
     wanted = process(manager.env | variables, "up", "--check", "--json", "--no-discovery", *arguments)
     with up(manager.env | variables, *arguments):
         monkeypatch.chdir(tmp_path)
-        command, folder, environment = read_unit(gossamer(manager.env, "service", "install", "--print").stdout)
+        command, folder, environment = read_unit(process(manager.env, "service", "install", "--print").stdout)
         assert status(manager) and not manager.unit.exists()
     monkeypatch.chdir(folder)
     found = process(environment, "up", "--check", *command[command.index("up") + 1 :])
@@ -109,7 +112,7 @@ def test_the_unit_has_the_effective_settings_of_the_last_start(
 def test_a_service_follows_a_change_of_the_secret(manager: Manager) -> None:
     with up(manager.env, "--secret-file", "mesh.secret", *LOCAL):
         install(manager)
-    gossamer(manager.env, "leave")
+    process(manager.env, "leave")
     Path("new.secret").write_text("the secret after the theft")
     with up(manager.env, "--secret-file", "new.secret", "--merge", *LOCAL):
         pass
@@ -119,8 +122,8 @@ def test_a_service_follows_a_change_of_the_secret(manager: Manager) -> None:
 
 @pytest.mark.slow
 def test_an_invited_node_needs_no_invitation_in_its_unit(manager: Manager) -> None:
-    gossamer(manager.env, "admin", "create", "--key", "admin.key", "--mesh", "shop")
-    invite = gossamer(manager.env, "invite", "office", "--key", "admin.key", "--role", "admin").stdout.strip()
+    process(manager.env, "admin", "create", "--key", "admin.key", "--mesh", "shop")
+    invite = process(manager.env, "invite", "office", "--key", "admin.key", "--role", "admin").stdout.strip()
     with up(manager.env, "--invite", invite, *LOCAL) as (_, ready):
         install(manager)
     assert invite not in manager.unit.read_text()
@@ -154,8 +157,8 @@ def test_a_failed_install_leaves_the_node_running_or_says_that_it_is_stopped(man
 def test_a_password_reaches_the_unit_only_as_a_variable(manager: Manager) -> None:
     with up(manager.env, *LOCAL):
         words = ("service", "install", "--print", "--", "up", "--join", "etcd://ann:hunter2@127.0.0.1:1")
-        command, _, environment = read_unit(gossamer(manager.env, *words).stdout)
-        refused = gossamer(manager.env, *words, "--machine", "a\nExecStartPre=/bin/false")
+        command, _, environment = read_unit(process(manager.env, *words).stdout)
+        refused = process(manager.env, *words, "--machine", "a\nExecStartPre=/bin/false")
     assert "hunter2" not in str(command) and "hunter2" in environment.values()
     assert (refused.returncode, refused.stdout) == (2, "")
 
@@ -175,7 +178,7 @@ def test_the_network_settings_reach_the_unit_and_print_hides_their_password(mana
 def test_a_unit_of_the_user_is_left_alone(manager: Manager) -> None:
     manager.unit.parent.mkdir(parents=True)
     manager.unit.write_text("[Service]")
-    assert "not written by this command" in gossamer(manager.env, "service", "uninstall").stderr
+    assert "not written by this command" in process(manager.env, "service", "uninstall").stderr
     assert manager.unit.exists()
 
 
@@ -195,6 +198,6 @@ def test_a_unit_of_the_user_is_left_alone(manager: Manager) -> None:
     ],
 )
 def test_wrong_usage_installs_nothing(manager: Manager, words: str, code: int, error: str) -> None:
-    done = gossamer(manager.env, "service", "install", *words.split())
+    done = process(manager.env, "service", "install", *words.split())
     assert done.returncode == code and error in done.stderr
     assert not manager.unit.exists()

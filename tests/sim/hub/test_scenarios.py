@@ -150,6 +150,7 @@ def folders(world: World) -> Sites:
     sites.spawn()
     sites.meet()
     with TemporaryDirectory(prefix="gossamer-folders-") as root:
+        world.share(Path(root))
         workload = FolderWorkload(sites, Path(root))
         for node in sites.nodes:
             workload.follow(node)

@@ -111,7 +111,7 @@ async def serve_websockets(tls):
         async for message in connection:
             await connection.send(message)
 
-    async with websockets.serve(echo, "::", 80, ssl=tls):
+    async with websockets.serve(echo, "0.0.0.0", 80, ssl=tls):
         await forever()
 
 

@@ -197,8 +197,10 @@ async def test_a_lock_has_one_holder_and_rising_tokens(user: Node | Client) -> N
 
 
 async def test_a_holder_learns_of_its_eviction_from_its_release(user: Node | Client) -> None:
-    async with user.lock("kept") as kept, user.lock("broken") as broken:
-        assert await user.lock("broken").evict(broken.token)
+    async with user.lock("kept") as kept:
+        with pytest.raises(LeaseLost):
+            async with user.lock("broken") as broken:
+                assert await user.lock("broken").evict(broken.token)
     assert broken.lost.is_set() and not kept.lost.is_set()
 
 

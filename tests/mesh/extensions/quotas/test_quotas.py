@@ -228,9 +228,8 @@ def test_a_restarted_node_shares_without_using_quotas_itself(world: World, mesh)
 
 @pytest.mark.slow
 def test_a_node_with_rights_on_its_disk_starts_without_importing_agents(tmp_path: Path) -> None:
-    start = (
-        f"import sys, mesh\nwith mesh.Node('a', data={str(tmp_path)!r}, listen='127.0.0.1:0', discovery=False) as n:"
-    )
+    node = f"gossamer.Node('a', data={str(tmp_path)!r}, listen='127.0.0.1:0', discovery=False)"
+    start = f"import sys, gossamer\nwith {node} as n:"
     for body in (
         "n.run(lambda n: n.namespace().quota('q').grant(1))",
         "assert n.space('mesh.quotas').live_keys() and 'gossamer.mesh.extensions.quotas.quota' not in sys.modules",
