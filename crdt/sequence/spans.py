@@ -362,6 +362,8 @@ class Spans:
     def insert_first(self, new: Span) -> None:
         first = self.first()
         if first is None:
+            if self._root not in self._unpacked:  # an empty leaf leaves that list without being packed
+                self._unpacked.append(self._root)
             self._insert(self._root, 0, new)
         else:
             self.insert_before(first, new)

@@ -8,7 +8,10 @@ from random import Random
 import pytest
 
 from gossamer.crdt import Document, Map
+from gossamer.crdt.core.clock import INDEX_BITS
 from gossamer.crdt.sequence.author import NARROW_MAX, Author
+from gossamer.crdt.sequence.span import Span
+from gossamer.crdt.sequence.spans import Spans
 from tests.laws import require_sound
 
 SEEDS = [*range(3), *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(3, 200))]
@@ -115,3 +118,19 @@ def test_an_author_keeps_its_ids_beyond_32_bits():
     assert number == 3 + (1 << 33)
     assert [author.origin(2), author.origin(number + 1)] == [(5, 1, 2), (NARROW_MAX + 9, 1, 3)]
     assert author.number_of(NARROW_MAX + 9, 2) == author.last_number_of(NARROW_MAX + 9) == number + 2
+
+
+def test_a_sequence_that_was_packed_while_empty_finds_its_new_spans():
+    def fill(actor):
+        added = [Span(number << INDEX_BITS | actor, 1, "x", 0) for number in range(1, 1001)]
+        for span in added:
+            tree.insert_first(span)
+        return added
+
+    tree = Spans()
+    for span in fill(1):
+        tree.remove(span)
+    tree.pack()
+    elements = [span.first for span in fill(2)]
+    tree.pack()
+    assert [tree.span(element)[0].first for element in elements] == elements
