@@ -78,6 +78,8 @@ def test_a_batch_equals_a_transaction(seed):
         outcomes = set()
         for number in range(1, 25):
             writes = [drawn(10 * number + step) for step in range(rng.randint(1, 4))]
+            if number == 12:  # so that each seed has a refusal
+                writes.append(("delete", "a", "missing", None, None))
             try:
                 in_twin(writes)
             except (KeyError, InvalidValue) as expected:  # a save may conflict with an earlier write of the batch
