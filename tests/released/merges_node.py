@@ -155,12 +155,13 @@ class Editor:
     async def edit(self, *edit) -> dict:
         """Make an edit. Return it with the state before it, and the count of own operations after it."""
         before = await self.state()  # which does not yield to the event loop
+        is_beside_old = getattr(self.space._doc, "has_older_replicas", lambda: True)()  # an old node lacks that
         perform(self.space, *edit)
         actor = self.space.actor
         count = self.space.clock.get(actor, 0)
         await self.space.flush()
         await asyncio.sleep(0.002)  # so that the next edit has a later timestamp, on any node
-        return {"edit": edit, "before": before, "actor": actor, "count": count}
+        return {"edit": edit, "before": before, "actor": actor, "count": count, "is_beside_old": is_beside_old}
 
     async def edit_randomly(self, seed: float, new: str) -> dict:
         return await self.edit(*choose(view(self.space), Random(seed), new))

@@ -9,9 +9,10 @@ import json
 import os
 import subprocess
 import sys
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from itertools import combinations
 from random import Random
+from unittest.mock import patch
 
 import pytest
 
@@ -144,7 +145,9 @@ class Mesh:
     def repeat(self, name, made):
         plain = self.check(name, made["before"], made["actor"])
         before = plain.clock
-        perform(plain, *made["edit"])
+        # Beside an old member, an edit lacks the mark that hides it if it races `expire`.
+        with patch("gossamer.crdt.tables.writing.mark_edit") if made["is_beside_old"] else nullcontext():
+            perform(plain, *made["edit"])
         self.oracle.record(made["actor"], made["count"], before)
 
     def work(self, rounds=8):
