@@ -53,6 +53,25 @@ def test_a_backup_that_wrote_before_it_knew_keeps_what_is_not_durable_yet() -> N
     assert not again.told(LogForked) + b.told(LogForked) + again.told(StateLost)
 
 
+@pytest.mark.parametrize("kept", range(1, 7))
+def test_a_backup_catches_up_if_its_next_frame_depends_on_a_peers_that_it_lacks(kept: int) -> None:
+    """The two write in turns, so each frame depends on the other's latest one."""
+    table, a, b = pair()
+    for number in range(1, 9):
+        (b, a)[number % 2].space().counter("n").increment(1)
+        table.env.run_for(0.1)
+        if number == kept:
+            backup = a.disk.copy()
+    a.crash()
+    again = Peer(table, "a", disk=backup)
+    table.link_all()
+    slot = slot_of(again)
+    head = b.spaces.logs.log_of(slot).head
+    again.spaces.peer_holds(b.id, [Have("main", slot.origin, head.seq, head.hash)])
+    table.repair()
+    assert again.space().value == b.space().value == {"n": 8}
+
+
 def offline_backup(written: int) -> tuple[Table, Peer, Peer]:
     """a wrote 10 after its backup, which b has; the backup was put back and wrote ``written`` frames of 100, alone."""
     table, a, b = pair()
