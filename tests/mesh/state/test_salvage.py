@@ -340,7 +340,7 @@ LOSES_A_WITNESSED_EDIT = pytest.mark.xfail(
 @pytest.mark.parametrize(
     "seed",
     [
-        pytest.param(number, marks=[pytest.mark.soak, LOSES_A_WITNESSED_EDIT]) if number in (3, 145) else seed
+        pytest.param(number, marks=[pytest.mark.soak, LOSES_A_WITNESSED_EDIT]) if number == 55 else seed
         for number, seed in enumerate(SEEDS)
     ],
 )
