@@ -1,6 +1,7 @@
 """A command that connects while the control socket closes."""
 
 import asyncio
+import gc
 import socket
 from contextlib import suppress
 from pathlib import Path
@@ -14,7 +15,7 @@ from gossamer.mesh.control.socket_session import HELLO, frame
 
 
 @pytest.mark.posix
-@pytest.mark.parametrize("turns", range(3, 8))  # after three, asyncio has made the connection's transport
+@pytest.mark.parametrize("turns", range(8))  # after two, asyncio has accepted it, but has made no transport yet
 async def test_no_connection_outlasts_the_stop(turns, tmp_path, monkeypatch):
     """A push asks again if its connection ends, but fails if a stopping node answers with an error."""
     monkeypatch.chdir(tmp_path)
@@ -32,3 +33,4 @@ async def test_no_connection_outlasts_the_stop(turns, tmp_path, monkeypatch):
                 command.sendall(frame(HELLO))
                 answer = await asyncio.get_running_loop().sock_recv(command, 100)
             assert answer == b""
+    gc.collect()  # a transport that was made for a closed server would print a traceback
