@@ -71,6 +71,18 @@ def test_a_start_of_forty_tells_each_member_of_the_others_a_few_times(seed: int)
 
 
 @pytest.mark.slow
+def test_a_start_of_forty_sends_at_most_48_kb_for_each_member_on_average() -> None:
+    """The limit for one seed has to allow for their spread, and so would miss a rise of a tenth."""
+    sent = []
+    for seed in range(8):
+        with World(seed=seed) as world:
+            world.spawn(40)
+            world.run_for(3.0)
+            sent.append(world.network.frames["bytes"] / 40)
+    assert sum(sent) / len(sent) <= 48_000
+
+
+@pytest.mark.slow
 def test_a_frozen_member_of_many_is_noticed_within_three_seconds() -> None:
     """Above 32 members each link is probed a third as often."""
     with World(seed=7) as world:
