@@ -25,7 +25,7 @@ async def serve_locally(listening: socket.socket, token: bytes, handle: Handler,
 
 
 async def stop_serving(server: asyncio.Server, listening: socket.socket) -> None:
-    """Close ``server``. Each connection that it has accepted still reaches its handler.
+    """Close ``server``. Except on Windows, each connection that it has accepted still reaches its handler.
 
     asyncio sets up a connection one turn after accepting it. If the server has closed by then, that fails halfway: the
     client waits until the garbage collector closes the socket, which prints a traceback.
