@@ -25,8 +25,11 @@ USED: dict[str, tuple[str, ...]] = {
     "distributed.scheduler:Scheduler.listen": ("allow_offload",),
     "distributed.scheduler:TaskState.run_spec": (),
     # placement.py and waits.py
+    "distributed.scheduler:Scheduler.broadcast": ("msg",),
     "distributed.scheduler:Scheduler.is_rootish": ("ts",),
+    "distributed.scheduler:Scheduler.report": ("msg", "client"),
     "distributed.scheduler:Scheduler.transitions": ("stimulus_id",),
+    "distributed.scheduler:Scheduler.update_graph": ("client", "keys"),
     "distributed.scheduler:Scheduler.valid_workers": ("ts",),
     "distributed.scheduler:TaskState.host_restrictions": (),
     "distributed.scheduler:TaskState.loose_restrictions": (),

@@ -2,6 +2,7 @@
 
 A worker refuses an item whose result would be wrong there (``Refusals`` in ``workers.py``), and gives it back. Only
 that item then avoids the machine, which keeps its data and runs other items. If no machine is left, the item fails.
+So does all new work once the caller has newer code than every machine (``reloads.py``).
 """
 
 import asyncio
@@ -11,8 +12,11 @@ from collections.abc import Callable, Collection
 from typing import Any
 from weakref import WeakKeyDictionary
 
+from distributed.core import error_message
+
 from gossamer.mesh.base.escaping import escape_lines
 from gossamer.mesh.extensions.dask.labels import launch_of, machine_of
+from gossamer.mesh.extensions.dask.reloads import Reloads
 from gossamer.mesh.extensions.dask.scheduler import PicklingScheduler
 from gossamer.mesh.extensions.dask.workers import EXISTS_HANDLER, PACKAGES_HANDLER, REFUSAL_HANDLER
 
@@ -25,12 +29,14 @@ class PlacingScheduler(PicklingScheduler):
     def __init__(
         self,
         packages: dict[str, Any],
+        reloads: Reloads,
         warn: Callable[[str], None],
         recruited: Callable[[], Collection[str]],
         **options: Any,
     ) -> None:
         super().__init__(**options)
         self._packages = packages
+        self._reloads = reloads
         self._warn = warn
         self._recruited = recruited
         self._refusals: WeakKeyDictionary[Any, dict[str, str]] = WeakKeyDictionary()  # by item and ``launch_of``
@@ -44,6 +50,20 @@ class PlacingScheduler(PicklingScheduler):
         """Return the reference for the machine that has ``packages``. See ``packages.py``."""
         self._packages = packages | self._packages
         return {module: [*package] for module, package in self._packages.items()}
+
+    async def update_graph(self, client: str, keys: Collection[object], **graph: Any) -> None:
+        if problem := self._reloads.explain():
+            failure = error_message(RuntimeError(problem))
+            erred = {"op": "task-erred", "exception": failure["exception"], "traceback": failure["traceback"]}
+            for key in keys:
+                self.report({**erred, "key": key}, client=client)
+        else:
+            await super().update_graph(client=client, keys=keys, **graph)
+
+    async def broadcast(self, *, msg: dict[str, Any], **options: Any) -> Any:
+        if msg.get("op") == "run" and (problem := self._reloads.explain()):
+            raise RuntimeError(problem)
+        return await super().broadcast(msg=msg, **options)
 
     def is_rootish(self, ts: Any) -> bool:
         """Dask gives such an item to any worker, without a look at ``valid_workers``."""

@@ -199,6 +199,53 @@ with run_kernel(startup_timeout=120) as kernel:
 """
 
 
+@pytest.mark.parametrize("option", ["", "--full"])
+def test_autoreload_stops_new_items_but_not_the_cell_that_runs_during_the_edit(lab, tmp_path, option):
+    if find_spec("ipykernel") is None:
+        pytest.skip("needs ipykernel")
+    cells = [
+        f"%load_ext autoreload\n%autoreload 2 {option}\nimport os, pathlib, rates\nfile = pathlib.Path('rates.py')",
+        "from gossamer.dask import MeshCluster\ncluster = MeshCluster()\nclient = cluster.get_client()",
+        "file.write_text('def tax(): return 19')\nos.utime(file, (2e9, 2e9))\n"
+        "print(rates.tax(), client.submit(rates.tax, pure=False).result())",
+        "print(rates.tax(), client.submit(rates.tax, pure=False).exception())",
+        "client.close()\ncluster.close()\ncluster = MeshCluster()\nclient = cluster.get_client()",
+        "print(client.submit(rates.tax).result())\nclient.shutdown()",
+    ]
+    write_files(tmp_path, {"cells.py": CELLS, "rates.py": "def tax(): return 7"})
+    jupyter = lab.python(lab.desk, "cells.py", *cells, cwd=tmp_path)
+    _, _, during, after, _, anew = map(json.loads, jupyter.stdout)
+    assert jupyter.wait() == 0
+    assert during == "7 7\n"
+    assert after.startswith("19 rates.py was changed and loaded")
+    assert anew.startswith("19\n")
+
+
+def test_workers_never_run_earlier_code_than_the_caller(lab):
+    caller = lab.caller("rita")
+    folder = lab.desk.data / "rita"
+    reload = "bool(__import__('importlib').reload(items))"
+    caller.evaluate(reload)
+    assert caller.evaluate("run(items.square, 3)") == 9
+
+    with (folder / "items.py").open("a") as file:
+        file.write("def square(number): return 'edited'")
+    assert caller.evaluate("[items.square(3), run(items.square, 3)]") == [9, 9]
+
+    caller.evaluate(reload)
+    refusal = "RuntimeError: items.py was changed and loaded after this cluster had started"
+    assert caller.evaluate("run(items.square, 3)").startswith(refusal)
+    assert caller.evaluate("outcome(dask.delayed(items.square)(3).compute)").startswith(refusal)
+    assert caller.evaluate("outcome(client.run, items.square, 3)").startswith(refusal)
+
+    caller.evaluate(f"client.upload_file('{folder}/items.py')")
+    assert caller.evaluate("run(items.square, 3)") == "edited"
+
+    write_files(folder, {"settings/user.py": "NAME = 'another'"})
+    assert caller.evaluate("items.owner()[0]") == "another"  # its first import
+    assert caller.evaluate("run(items.owner)").startswith("RuntimeError: settings/user.py was changed")
+
+
 def test_a_notebook_shows_output_and_warnings_under_the_running_cell(lab, tmp_path):
     if find_spec("ipykernel") is None:
         pytest.skip("needs ipykernel")
