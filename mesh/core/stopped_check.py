@@ -8,13 +8,13 @@ from pathlib import Path
 
 from gossamer.mesh.core.directory_copy import ARCHIVE
 from gossamer.mesh.core.stopped_node import verify_space
+from gossamer.mesh.core.stored_members import disk_keys
 from gossamer.mesh.state.base import records
 from gossamer.mesh.state.disk import index_files, lost_data
 from gossamer.mesh.state.disk.broken_files import is_whole
 from gossamer.mesh.state.disk.sqlite import SqliteStorage
 from gossamer.mesh.state.replica.repair import losses
 from gossamer.mesh.state.replica.repair.losses import LostData
-from gossamer.transport.base import Storage
 
 
 def check_directory(directory: Path, *, accepts: bool = False) -> list[LostData]:
@@ -31,17 +31,12 @@ def check_directory(directory: Path, *, accepts: bool = False) -> list[LostData]
         streams = records.streams(storage)
         spaces = {records.stream_key(stream): verify_space(storage, stream, damaged) for stream in streams}
         stored = lost_data.read_losses(storage)
-        found = losses.assess(stored, dict.fromkeys(storage.damaged()), spaces, _members_with_disk(storage))
+        found = losses.assess(stored, dict.fromkeys(storage.damaged()), spaces, disk_keys(storage))
         if accepts:
             found = losses.accepted(found)
         if found != stored:
             storage.commit(*lost_data.changes(stored, found))
         return [*losses.describe(found), *_check_archive(directory / ARCHIVE)]
-
-
-def _members_with_disk(storage: Storage) -> tuple[bytes, ...]:
-    counted = {key for key, value in storage.scan(records.COUNTED, b"") if value[0] & records.DURABLE}
-    return tuple(sorted(counted.union(key for key, _ in storage.scan(records.FORMER, b""))))
 
 
 def _check_archive(path: Path) -> list[LostData]:

@@ -43,6 +43,19 @@ def member_keys(rows: Records) -> set[bytes]:
     return {key for table in tables for key, _ in rows.scan(table, b"") if len(key) == KEY_BYTES}
 
 
+def known_disks(directory: Path) -> tuple[bytes, ...]:
+    """Those of ``known_keys`` that have a disk."""
+    with suppress(sqlite3.Error), _rows_of(directory) as rows:
+        return disk_keys(rows)
+    return ()
+
+
+def disk_keys(rows: Records) -> tuple[bytes, ...]:
+    """Like ``known_disks``, for a database that is open."""
+    counted = {key for key, value in rows.scan(records.COUNTED, b"") if value[0] & records.DURABLE}
+    return tuple(sorted(counted.union(key for key, _ in rows.scan(records.FORMER, b""))))
+
+
 def known_addresses(directory: Path) -> list[str]:
     """The addresses at which the node looks for the mesh after a restart."""
     with suppress(sqlite3.Error), _rows_of(directory) as rows:

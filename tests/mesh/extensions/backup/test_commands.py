@@ -56,6 +56,19 @@ async def test_audit_verify_names_the_restore_that_has_shortened_a_log(tmp_path:
     assert done.returncode == 1 and "shortened" in done.stdout and "restored backup" in done.stdout
 
 
+async def test_a_backup_of_one_node_says_that_other_members_have_more(tmp_path):
+    def back_up(data):
+        done = Nodes(tmp_path).run("backup", str(tmp_path / "file"), "--data", str(data))
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    crew = tmp_path / "crew"
+    async with node_in(crew / "a") as a, node_in(crew / "b", bootstrap=a.addresses) as b:
+        await asyncio.gather(a.wait_for_members(2), b.wait_for_members(2))
+    assert "not included (--all adds them): 1 of the members" in back_up(crew / "a")
+    assert "not included" not in back_up(crew)
+
+
 def test_a_backup_has_the_name_of_the_node_and_no_obsolete_file(tmp_path: Path) -> None:
     data = tmp_path / "a"
     with Node("ann", data=data, listen="127.0.0.1:0", discovery=False) as node:
