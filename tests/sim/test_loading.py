@@ -253,10 +253,12 @@ def test_forked_seeds_compile_each_file_once(tmp_path):
     assert subprocess.check_output([sys.executable, "seeds.py"], cwd=tmp_path).split() == [b"compiled"] * 2
 
 
-def test_a_shared_name_that_nothing_imports_is_reported(installed, caplog):
+def test_a_misspelt_shared_name_fails_the_test_and_an_unused_module_does_not(installed):
     (installed.parent / "ledger.py").touch()
     (installed.parent / "web.py").write_text("import ledger")
-    with World(share=["ledger", "legder"]) as world:
-        world.host("web", "web.py", share=["results"])
-    reported = [line.split("'")[1] for line in caplog.messages if line.startswith("share names")]
-    assert reported == ["legder", "results"]
+    (installed / "unused.py").touch()
+    with (
+        pytest.raises(ValueError, match=r"not found: ledger\.db, legder, results\.txt\. For a file"),
+        World(share=["ledger", "legder", "unused"]) as world,
+    ):
+        world.host("web", "web.py", share=["results.txt", "ledger.db"])
