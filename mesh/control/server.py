@@ -26,8 +26,9 @@ from gossamer.mesh.core.extension import RELEASE
 from gossamer.mesh.core.node import CoreNode
 from gossamer.transport.runtime.process_forks import hold
 from gossamer.transport.system.files import remove
-from gossamer.transport.system.local_server import serve_locally, stop_serving
+from gossamer.transport.system.local_server import serve_locally
 from gossamer.transport.system.local_socket import LocalListener, spare_folder
+from gossamer.transport.system.network import stop_accepting
 from gossamer.transport.system.paths import make_link
 from gossamer.transport.tasks import start_later
 
@@ -113,7 +114,8 @@ class ControlServer:
         # The directory may have been deleted and created again, and then has the socket of another node.
         is_replaced = file_identity(self._data / SOCKET) not in (None, self._file)
         self._listener.withdraw()
-        await stop_serving(self._server, self._listener.socket)
+        with contextlib.closing(self._server):
+            await stop_accepting(self._listener.socket)
         running = self._responder.running.values()
         await self._end_sessions(but=[channel.session for channel, request in running if isinstance(request, Leave)])
         if not is_replaced:

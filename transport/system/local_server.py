@@ -24,20 +24,6 @@ async def serve_locally(listening: socket.socket, token: bytes, handle: Handler,
         return await asyncio.start_unix_server(handle, sock=listening, backlog=backlog)
 
 
-async def stop_serving(server: asyncio.Server, listening: socket.socket) -> None:
-    """Close ``server``. Except on Windows, each connection that it has accepted still reaches its handler.
-
-    asyncio sets up a connection one turn after accepting it. If the server has closed by then, that fails halfway: the
-    client waits until the garbage collector closes the socket, which prints a traceback.
-    """
-    try:
-        if sys.platform != "win32" and server.is_serving():
-            asyncio.get_running_loop().remove_reader(listening.fileno())
-            await asyncio.sleep(0)
-    finally:
-        server.close()
-
-
 class _TokenCheck:
     """Checks clients' tokens. Beyond ``waiting_max`` idle ones the oldest is closed, so none locks the owner out."""
 

@@ -115,6 +115,19 @@ def keep_accepting(listener: socket.socket) -> None:
         proactor.accept.listeners.add(listener)
 
 
+async def stop_accepting(listener: socket.socket) -> None:
+    """Call this before the server of ``listener`` closes, so that each accepted connection reaches its handler.
+
+    asyncio sets up a connection one turn after accepting it. If the server has closed by then, that fails halfway: the
+    client waits until the garbage collector closes the socket, which prints a traceback. The loop of Windows has no
+    readers to remove, so nothing is changed there.
+    """
+    if sys.platform != "win32" and listener.fileno() >= 0:
+        asyncio.get_running_loop().remove_reader(listener.fileno())
+        await asyncio.sleep(0)  # for its transport
+        await asyncio.sleep(0)  # for its protocol, through which the server ends it
+
+
 class _RetryingAccept:
     """Replaces ``accept`` of a proactor. The program's own listeners pass through unchanged."""
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import socket
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 
 from aiohttp import web
 
 from gossamer.mesh.extensions.http.tls import Tls
 from gossamer.transport.address import ALL_INTERFACES, join_address, split_address
 from gossamer.transport.runtime.process_forks import hold
-from gossamer.transport.system.network import keep_accepting
+from gossamer.transport.system.network import keep_accepting, stop_accepting
 
 IDLE_S = 75.0  # a connection without a request is closed after this long
 STOP_S = 0.5  # for open requests when the server stops; then they are cancelled
@@ -36,14 +36,14 @@ async def serving_app(
         shutdown_timeout=STOP_S,
     )
     await runner.setup()
-    try:
+    async with AsyncExitStack() as stop:
+        stop.push_async_callback(runner.cleanup)
         listening = hold(_listen(host, port))
         keep_accepting(listening)
         await web.SockSite(runner, listening, ssl_context=tls.context() if tls else None).start()
+        stop.push_async_callback(stop_accepting, listening)
         shown = "localhost" if host in (ALL_INTERFACES, "0.0.0.0", "::") else host
         yield f"{'https' if tls else 'http'}://{join_address(shown, listening.getsockname()[1])}/"
-    finally:
-        await runner.cleanup()
 
 
 def _listen(host: str, port: int) -> socket.socket:

@@ -16,7 +16,7 @@ from gossamer.mesh.extensions.http.request_checks import App
 from gossamer.mesh.extensions.http.tls import Tls
 from gossamer.transport.address import join_address, split_address
 from gossamer.transport.runtime.process_forks import hold
-from gossamer.transport.system.network import allow_restart, keep_accepting
+from gossamer.transport.system.network import allow_restart, keep_accepting, stop_accepting
 from gossamer.transport.tasks import cancel_and_wait
 
 LAST_S = 1  # after ``OPEN_S``, for the responses that say that the server has stopped
@@ -32,6 +32,11 @@ class _Server(uvicorn.Server):
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
         await super().startup(sockets)
         self.answers.set()
+
+    async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
+        for listening in sockets or ():
+            await stop_accepting(listening)
+        await super().shutdown(sockets)
 
     @contextlib.contextmanager
     def capture_signals(self) -> Iterator[None]:

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import itertools
 import json
 import socket
 from collections.abc import AsyncIterator, Awaitable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from http.client import HTTPResponse, IncompleteRead
 from random import Random
 from typing import Any
@@ -19,7 +20,7 @@ import pytest
 pytest.importorskip("uvicorn", reason="needs gossamer[a2a]")
 
 from aiohttp import web
-from uvicorn import Config
+from uvicorn import Config, Server
 from uvicorn.server import ServerState
 
 from gossamer.mesh.extensions.gateway.http.protocol import HttpProtocol
@@ -210,3 +211,40 @@ async def test_a_proxy_that_sends_http_1_0_notices_a_broken_stream() -> None:
     async with gateway_connection(break_off) as connection:
         with pytest.raises(IncompleteRead):
             await exchange(connection, b"GET / HTTP/1.0\r\n\r\n")
+
+
+async def connect_and_wait(client, address, turns):
+    client.connect(address)
+    client.setblocking(False)
+    for _ in range(turns):
+        await asyncio.sleep(0)
+
+
+async def assert_closed(client):
+    with suppress(ConnectionError):
+        assert await asyncio.wait_for(asyncio.get_running_loop().sock_recv(client, 100), NEVER_S) == b""
+    gc.collect()  # a transport that was made for a closed server would print a traceback
+
+
+@pytest.mark.posix
+@pytest.mark.parametrize("turns", range(5))
+async def test_no_connection_outlasts_the_page(turns):
+    with socket.socket() as client:
+        async with serving_app(web.Application(), "127.0.0.1:0", None, cancels_handlers=True) as url:
+            await connect_and_wait(client, ("127.0.0.1", urlsplit(url).port), turns)
+        await assert_closed(client)
+
+
+@pytest.mark.posix
+@pytest.mark.parametrize("turns", range(5))
+async def test_no_connection_outlasts_a_gateway(turns, monkeypatch):
+    async def nothing(scope, receive, send):
+        pass
+
+    listening = listen("127.0.0.1:0")
+    with socket.socket() as client:
+        # uvicorn shuts down when this returns.
+        monkeypatch.setattr(Server, "main_loop", lambda _: connect_and_wait(client, listening.getsockname(), turns))
+        async with serving(nothing, listening):
+            pass
+        await assert_closed(client)
