@@ -6,6 +6,7 @@ A caller gives back only the rights that it has withheld itself, so a mode that 
 from __future__ import annotations
 
 import errno
+import os
 import stat
 import sys
 from contextlib import suppress
@@ -23,6 +24,21 @@ def is_private(mode: int) -> bool:
     """Whether some user cannot read a file or a directory with this mode. Groups differ between machines."""
     needed = READ | EXECUTE if stat.S_ISDIR(mode) else READ
     return mode & needed != needed
+
+
+def own_umask() -> int:
+    """For a command whose files a node writes. No other thread may create a file meanwhile."""
+    umask = os.umask(SHARED)
+    os.umask(umask)
+    return umask
+
+
+def make_directories(path: Path, umask: int) -> None:
+    """Create ``path`` and its parents, as a process with ``umask`` would. The mask of this process applies too."""
+    if not path.is_dir():
+        if path.parent != path:
+            make_directories(path.parent, umask)
+        path.mkdir(0o777 & ~umask | stat.S_IRWXU, exist_ok=True)
 
 
 def withhold(path: Path) -> int:

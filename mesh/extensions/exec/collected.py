@@ -15,11 +15,12 @@ from itertools import count
 from pathlib import Path
 
 from gossamer.mesh.extensions.exec.files import FileProblem, Source, list_files, move_into
+from gossamer.transport.system.file_modes import make_directories
 
 RECORDS = ".gossamer-exec"
 
 
-def deliver(arrived: Path, folder: Path) -> None:
+def deliver(arrived: Path, folder: Path, umask: int) -> None:
     """Move the content of ``arrived`` into ``folder``. This blocks, and raises ``OSError``.
 
     If something of the user's is in the way, it moves all to a new directory and raises ``FileProblem``. The files must
@@ -33,11 +34,13 @@ def deliver(arrived: Path, folder: Path) -> None:
     if obstacle := _find_obstacle(sources, folder, written):
         beside = (folder.with_name(f"{folder.name}~{number}") for number in count(1))
         instead = next(path for path in beside if not os.path.lexists(path))
+        make_directories(instead, umask)
         move_into(arrived, instead)
         raise FileProblem(f"its files are in {instead}, since {obstacle} is in their way: move that")
+    make_directories(folder, umask)
     move_into(arrived, folder)
     written |= {name: _stamp(source.status) for name, source in sources.items() if not source.is_directory}
-    record.parent.mkdir(exist_ok=True)
+    make_directories(record.parent, umask)
     record.write_text(json.dumps(written), encoding="ascii")
 
 

@@ -25,11 +25,13 @@ class _Order(msgspec.Struct, frozen=True):
     on: list[str]
     send: list[tuple[bytes, bytes]]
     to: bytes | None
+    umask: int
 
     def decoded(self) -> Order:
         from gossamer.mesh.extensions.exec.job import Order
 
-        return Order(self.command, self.on, self.send, None if self.to is None else Path(os.fsdecode(self.to)))
+        to = None if self.to is None else Path(os.fsdecode(self.to))
+        return Order(self.command, self.on, self.send, to, self.umask)
 
 
 class ExecMembers(ControlQuery, frozen=True, tag="exec-members"):

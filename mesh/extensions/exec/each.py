@@ -29,6 +29,7 @@ from gossamer.mesh.extensions.exec.results import Results
 from gossamer.mesh.extensions.exec.session import MachineError, MachineLost, NotRun, Session, open_session
 from gossamer.mesh.extensions.exec.targets import Target, Targets
 from gossamer.transport.identity import NodeId
+from gossamer.transport.system.file_modes import make_directories
 from gossamer.transport.tasks import cancel_and_wait, start_later
 
 LOSSES_MAX = 5  # machines that one item may lose; it may be what ends them, as by using up their memory
@@ -54,7 +55,7 @@ class EachJob(Job):
         super().__init__(context, targets, order)
         assert order.to is not None
         self._inputs = [_Item(*root_of(name, path), os.fsdecode(origin)) for name, path, origin in inputs]
-        self._results = Results(order.to)
+        self._results = Results(order.to, order.umask)
         self._digest = ""
         self._waiting: deque[_Item] = deque()
         self._unfinished = 0  # those items, and the running ones
@@ -226,10 +227,11 @@ class EachJob(Job):
         own = [source for name, source in sources.items() if name not in self._shared]
         command = command_for(self._order.command, os.fsencode(item.name))
         async with files.temporary_directory(self._results.partial) as partial:
-            (partial / "files").mkdir()
+            umask = self._order.umask
+            make_directories(partial / "files", umask)
             with (
-                closing(Receiver(partial / "files", is_durable=True)) as receiver,
-                closing(ItemOutput(partial / "stdout")) as output,
+                closing(Receiver(partial / "files", is_durable=True, umask=umask)) as receiver,
+                closing(ItemOutput(partial / "stdout", umask)) as output,
             ):
                 ended = await session.run(command, own, None, receiver, output.take)
                 if not ended.status and not ended.problem:

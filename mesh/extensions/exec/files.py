@@ -17,6 +17,7 @@ from typing import BinaryIO, NamedTuple, ParamSpec, TypeVar
 from gossamer.mesh.base.sizes import show_size
 from gossamer.mesh.extensions.exec.protocol import PART_BYTES, Data, File, Frame
 from gossamer.transport.offload import finished
+from gossamer.transport.system.file_modes import make_directories
 from gossamer.transport.system.files import open_without_waiting, replace
 from gossamer.transport.tasks import start_later
 
@@ -116,8 +117,9 @@ class Receiver:
     With ``is_durable``, each file is on disk when it is complete. The methods raise ``FileProblem`` and ``OSError``.
     """
 
-    def __init__(self, root: Path, *, is_durable: bool = False) -> None:
+    def __init__(self, root: Path, *, is_durable: bool = False, umask: int = 0) -> None:
         self._root = root
+        self._umask = umask
         self._is_durable = is_durable
         self._file: BinaryIO | None = None
         self._missing = 0  # bytes of that file
@@ -147,13 +149,13 @@ class Receiver:
 
     def _begin(self, frame: File) -> None:
         path = self._root.joinpath(*_parts_of(os.fsdecode(frame.name)))
-        permissions = frame.mode & 0o777
+        permissions = frame.mode & 0o777 & ~self._umask
+        make_directories(path.parent, self._umask)
         if stat.S_ISDIR(frame.mode):
-            path.mkdir(permissions | stat.S_IRWXU, parents=True, exist_ok=True)
+            path.mkdir(permissions | stat.S_IRWXU, exist_ok=True)
             return
         if frame.size > PART_BYTES:
             self._require_room(frame)
-        path.parent.mkdir(parents=True, exist_ok=True)
         self._file = open(path, "xb", opener=lambda name, flags: os.open(name, flags, permissions))  # noqa: SIM115
         self._missing = frame.size
         self._modified_ns = frame.modified_ns
@@ -189,7 +191,6 @@ def _parts_of(name: str) -> list[str]:
 def move_into(source: Path, folder: Path) -> None:
     """Move the content of ``source``. It replaces files of the same names, and follows no link in ``folder``."""
     for child in sorted(source.iterdir()):
-        folder.mkdir(exist_ok=True)
         path = folder / child.name
         if child.is_dir() and path.is_dir() and not path.is_symlink():
             move_into(child, path)

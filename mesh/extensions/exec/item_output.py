@@ -17,8 +17,9 @@ SHOWN_BYTES_MAX = 64 << 10  # of each stream
 class ItemOutput:
     """Standard output is a result, and goes to the file ``spool``. Of standard error only the end is kept."""
 
-    def __init__(self, spool: Path) -> None:
+    def __init__(self, spool: Path, umask: int) -> None:
         self._spool = spool
+        self._mode = 0o666 & ~umask
         self._file: BinaryIO | None = None
         self._stdout: bytes | None = b""  # None once it is too long to be shown
         self._stderr = b""
@@ -32,7 +33,8 @@ class ItemOutput:
             if len(self._stdout) > SHOWN_BYTES_MAX:
                 self._stdout = None
         if self._file is None:
-            self._file = self._spool.open("xb")
+            self._spool.touch(self._mode, exist_ok=False)
+            self._file = self._spool.open("wb")
         await in_thread(self._file.write, output.content)
 
     def keep_in(self, directory: Path) -> None:

@@ -29,6 +29,7 @@ class Order(NamedTuple):
     on: Sequence[str]
     send: Sequence[tuple[bytes, bytes]]
     to: Path | None
+    umask: int  # of the command, which applies to all in ``to``
 
 
 def root_of(name: bytes, path: bytes) -> tuple[str, Path]:

@@ -17,6 +17,7 @@ from gossamer.mesh.extensions.exec.job import Job, Order
 from gossamer.mesh.extensions.exec.protocol import Exit, Output
 from gossamer.mesh.extensions.exec.session import MachineError, open_session
 from gossamer.mesh.extensions.exec.targets import Target, Targets
+from gossamer.transport.system.file_modes import make_directories
 
 
 class ExecJob(Job):
@@ -26,7 +27,7 @@ class ExecJob(Job):
 
     async def _work(self) -> None:
         if self._order.to is not None:
-            self._order.to.mkdir(parents=True, exist_ok=True)
+            make_directories(self._order.to, self._order.umask)
         targets = self._targets.current(self._chosen)
         async with asyncio.TaskGroup() as group:
             for target in targets:
@@ -56,11 +57,11 @@ class ExecJob(Job):
     async def _run_and_collect(self, target: Target, folder: Path) -> Exit:
         """The files arrive in a directory of their own, so that no part of one replaces an earlier result."""
         async with files.temporary_directory(folder.parent, ".gossamer-") as partial:
-            with closing(Receiver(partial, is_durable=True)) as receiver:
+            with closing(Receiver(partial, is_durable=True, umask=self._order.umask)) as receiver:
                 ended = await self._run_on(target, receiver)
                 await files.in_thread(receiver.discard_incomplete)
             try:
-                await files.in_thread(collected.deliver, partial, folder)
+                await files.in_thread(collected.deliver, partial, folder, self._order.umask)
             except FileProblem as problem:
                 return Exit(ended.status, ", and ".join(filter(None, (ended.problem, files.sendable(str(problem))))))
             return ended

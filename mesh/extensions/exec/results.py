@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 from gossamer.mesh.core.control_request import NotSo
 from gossamer.mesh.extensions.exec.files import FileProblem, Source, list_files, move_into, sendable
+from gossamer.transport.system.file_modes import make_directories
 from gossamer.transport.system.files import folder_lock, replace
 
 RECORDS = ".gossamer-each"
@@ -58,8 +59,9 @@ def _stamp(path: Path) -> list[int]:
 class Results:
     """The methods block, and raise ``OSError`` and ``FileProblem``. ``origin`` is the input as it was given."""
 
-    def __init__(self, root: Path) -> None:
+    def __init__(self, root: Path, umask: int) -> None:
         self._root = root
+        self._umask = umask
         self._journal = root / RECORDS / "journal"
         self.partial = root / RECORDS / "partial"  # for the results that are arriving
         self._made: dict[str, _Made] = {}  # by the name of the input
@@ -67,7 +69,7 @@ class Results:
     @contextmanager
     def locked(self) -> Iterator[None]:
         """Raises ``NotSo`` if another job uses the directory."""
-        self._journal.parent.mkdir(parents=True, exist_ok=True)
+        make_directories(self._journal.parent, self._umask)
         with ExitStack() as held:
             try:
                 held.enter_context(folder_lock(self._journal.parent))
@@ -101,7 +103,7 @@ class Results:
     def commit(self, name: str, origin: str, digest: str, partial: Path) -> None:
         """Make ``partial/files`` the result. An outdated one goes first, or a crash could leave it as current."""
         path = self._root / name
-        path.parent.mkdir(parents=True, exist_ok=True)
+        make_directories(path.parent, self._umask)
         content = {inner: _stamp(it.path) for inner, it in list_files([(".", partial / "files")]).sources.items()}
         if self.has_earlier(name):
             earlier = self._made[name].content

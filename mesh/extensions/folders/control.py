@@ -84,14 +84,15 @@ class FolderPull(ControlStream, frozen=True, tag="folder-pull"):
     path: Directory
     follow: bool = False
     offline: bool = False
+    umask: int = 0
 
     def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
         from gossamer.mesh.extensions.folders.pull import follow, pull
 
         folders = FoldersExtension.of(node)
         if self.follow:
-            return follow(folders, self.name, Path(self.path))
-        return pull(folders, self.name, Path(self.path), offline=self.offline)
+            return follow(folders, self.name, Path(self.path), umask=self.umask)
+        return pull(folders, self.name, Path(self.path), offline=self.offline, umask=self.umask)
 
 
 class FolderList(ControlQuery, frozen=True, tag="folder-list"):

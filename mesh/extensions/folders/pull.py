@@ -33,12 +33,14 @@ class Pull:
     Pieces are copied from the directory ``earlier`` where it has them. The default is ``root`` itself.
     """
 
-    def __init__(self, folders: FoldersExtension, head: Head, root: Path, earlier: Path | None = None) -> None:
+    def __init__(
+        self, folders: FoldersExtension, head: Head, root: Path, earlier: Path | None = None, *, umask: int = 0
+    ) -> None:
         self._context = folders.context
         self._contents = folders.contents(head.name)
         self._hashes = folders.hashes
         self._head = head
-        self._target = Target(root, head.name)
+        self._target = Target(root, head.name, umask)
         self._earlier = earlier or root
         self._own: dict[str, Status] = {}  # the files that a pull has written, and that are unchanged
         self._kept: dict[str, str] = {}  # what differs from the version and stays, with the reason
@@ -227,14 +229,14 @@ async def find_latest(catalog: Catalog, name: str, *, offline: bool = False) -> 
 
 
 async def pull(
-    folders: FoldersExtension, name: str, root: Path, *, offline: bool = False
+    folders: FoldersExtension, name: str, root: Path, *, offline: bool = False, umask: int = 0
 ) -> AsyncGenerator[dict[str, Any], None]:
     """Yield the events of a ``Pull``. If a push releases its version meanwhile, it continues with the new one."""
     catalog = folders.catalog
     head = await find_latest(catalog, name, offline=offline)
     while True:
         try:
-            async with aclosing(Pull(folders, head, root).run()) as events:
+            async with aclosing(Pull(folders, head, root, umask=umask).run()) as events:
                 async for event in events:
                     yield event
             return
@@ -245,7 +247,9 @@ async def pull(
             head = await find_latest(catalog, name, offline=offline)
 
 
-async def follow(folders: FoldersExtension, name: str, root: Path) -> AsyncGenerator[dict[str, Any], None]:
+async def follow(
+    folders: FoldersExtension, name: str, root: Path, *, umask: int = 0
+) -> AsyncGenerator[dict[str, Any], None]:
     """Pull each version. The event "waiting" reports each failure, after which it tries again."""
     check_name(name)
     catalog = folders.catalog
@@ -257,7 +261,7 @@ async def follow(folders: FoldersExtension, name: str, root: Path) -> AsyncGener
             yield {"event": "waiting", "reason": f"there is no folder {name!r}; waiting for a push"}
             head = await catalog.wait_for_push(name, other_than=None)
         try:
-            async with aclosing(Pull(folders, head, root).run()) as events:
+            async with aclosing(Pull(folders, head, root, umask=umask).run()) as events:
                 async for event in events:
                     yield event
         except FolderError as failed:

@@ -68,10 +68,14 @@ class Status(Struct, frozen=True):
 
 
 class Target:
-    """The files of the folder ``name`` below ``root``. Only one pull may use it at a time."""
+    """The files of the folder ``name`` below ``root``. Only one pull may use it at a time.
 
-    def __init__(self, root: Path, name: str) -> None:
+    ``umask`` is that of the command for which a node writes them.
+    """
+
+    def __init__(self, root: Path, name: str, umask: int = 0) -> None:
         self.root = root
+        self._umask = umask
         self.records = root / RECORDS / digest(name)[:8]
         self.ledger = Ledger()
         self.private: Collection[str] = ()  # the private paths of the version that is pulled
@@ -88,7 +92,7 @@ class Target:
         self._left_over: set[Path] = set()  # the staged files of an interrupted pull
 
     def create(self) -> None:
-        self.root.mkdir(parents=True, exist_ok=True)
+        file_modes.make_directories(self.root, self._umask)
         for directory in (self.records.parent, self.records, self._partial):
             directory.mkdir(exist_ok=True)
             if is_link(directory.lstat()):
@@ -235,7 +239,7 @@ class Target:
             os.fsync(staged.fileno())
 
     def _open_staged(self, file: File) -> BinaryIO:
-        mode = 0o777 if file.is_executable else 0o666
+        mode = (0o777 if file.is_executable else 0o666) & ~self._umask
         if file.path in self.private:
             file_modes.protect_draft(self._staged(file))
         return open(self._staged(file), "r+b", opener=lambda path, flags: os.open(path, flags | os.O_CREAT, mode))
@@ -307,7 +311,7 @@ class Target:
         """Create a directory, or return the path that is in the way."""
         obstacle = self.obstacle(f"{path}/")
         if obstacle is None:
-            (self.root / path).mkdir(parents=True, exist_ok=True)
+            file_modes.make_directories(self.root / path, self._umask)
         return obstacle
 
     def remove_directory(self, path: str) -> bool:

@@ -23,6 +23,7 @@ from gossamer.mesh.extensions.exec.arguments import could_become_code
 from gossamer.mesh.extensions.exec.cli import paths
 from gossamer.mesh.extensions.exec.cli.lines import Lines
 from gossamer.transport.system.console import is_closed_pipe
+from gossamer.transport.system.file_modes import own_umask
 
 COMMAND_BYTES_MAX = 100_000  # it travels in one message
 INPUTS_AT_ONCE = 256
@@ -78,6 +79,7 @@ def _order(on: Sequence[str], send: Iterable[paths.Given], to: Path | None) -> d
         "on": [*map(escape, on)],
         "send": [(os.fsencode(given.name), os.fsencode(given.path)) for given in send],
         "to": to and os.fsencode(to.resolve()),
+        "umask": own_umask(),
     }
 
 

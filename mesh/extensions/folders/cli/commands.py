@@ -18,6 +18,7 @@ from gossamer.mesh.cli.input.options import PathName, client_of, node_options
 from gossamer.mesh.cli.output.printer import Output, complain
 from gossamer.mesh.cli.output.progress import ProgressLine
 from gossamer.mesh.control.errors import ControlError, Misused, Refused, Unanswered
+from gossamer.transport.system.file_modes import own_umask
 
 if TYPE_CHECKING:
     from gossamer.mesh.control.connection import Client
@@ -212,7 +213,7 @@ def pull(
             with suppress(KeyboardInterrupt):
                 _follow(client, name, target.root, out)
             return 0
-        events = client.stream("folder-pull", name=name, path=str(target.root), offline=offline)
+        events = client.stream("folder-pull", name=name, path=str(target.root), offline=offline, umask=own_umask())
         pulled = next(_show_progress(events, name))
     _print_pulled(pulled, out)
     return 1 if pulled["kept"] else 0
@@ -231,7 +232,7 @@ def _follow(client: Client, name: str, root: Path, out: Output) -> None:
 def _events_across_restarts(client: Client, name: str, root: Path) -> Iterator[dict[str, Any]]:
     while True:
         try:
-            yield from client.stream("folder-pull", name=name, path=str(root), follow=True)
+            yield from client.stream("folder-pull", name=name, path=str(root), follow=True, umask=own_umask())
         except Refused:
             raise
         except ControlError:

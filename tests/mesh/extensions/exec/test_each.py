@@ -161,3 +161,18 @@ def test_a_background_job_finishes_its_file_and_a_daemon_is_ended(desk):
     desk.type("each", desk.save("a", ""), "--to", "out", "--", "sh", "-c", job)
     assert desk.files("out") == {"a/late": b"a\nb\n"}
     assert "has left processes running" in desk.type("exec", "--", "sh", "-c", job)[1]
+
+
+@pytest.mark.parametrize("umask", [0o077, 0o027])
+@pytest.mark.parametrize(
+    "job", [("each", "in/one"), ("exec", "--on", "h1", "--collect", "*/*/*")], ids=["each", "exec"]
+)
+def test_results_get_the_umask_of_the_command_and_not_that_of_the_node(desk, job, umask):
+    desk.save("in/one", "salary")
+    with desk.start(*job, "--to", "new/out", "--", "sh", "-c", "mkdir -p a/b; date | tee a/b/c", umask=umask) as run:
+        run.communicate()
+    assert run.returncode == 0
+    paths = [path for path in desk.folder.glob("new/**/*") if not path.parent.name.startswith(".gossamer-")]
+    assert "c" in {path.name for path in paths}
+    for path in (desk.folder / "new", *paths):
+        assert path.stat().st_mode & 0o777 == (0o777 if path.is_dir() else 0o666) & ~umask, path

@@ -60,6 +60,21 @@ def has_ended(node_pid):
     return all(state.startswith("Z") for group, state in rows if int(group) == node_pid)
 
 
+def test_a_pull_obeys_the_umask_of_the_command_and_not_that_of_the_node(machines):
+    desk, _ = machines
+    desk.start()
+    write_files(desk.home / "site", {"a/b/index": b"public"})
+    desk.run("folder push site site")
+    (desk.home / "copy").mkdir()
+    umask = os.umask(0o077)
+    try:
+        desk.run("folder pull site copy")
+    finally:
+        os.umask(umask)
+    modes = [(desk.home / "copy" / path).stat().st_mode & 0o777 for path in ("a", "a/b", "a/b/index")]
+    assert modes == [0o700, 0o700, 0o600]
+
+
 def test_push_follow_list_and_delete(machines):
     desk, attic = machines
     desk.start()
