@@ -13,7 +13,7 @@ from typing import BinaryIO, Literal, TypeAlias
 
 Finding: TypeAlias = Literal["is secret", "contains secret"]
 
-RULES_VERSION = 3  # raise it when the search finds more, so that cached results expire
+RULES_VERSION = 4  # raise it when the search finds more, so that cached results expire
 BLOCK_BYTES = 256 << 10  # searched at once
 CONTEXT_BYTES = 1024  # more than ``CREDENTIAL`` reads on either side of its hyphen
 BACKUP_TRAILER = re.compile(rb"\ngossamer backup sha256 [0-9a-f]{64}\n\Z")  # a backup has the keys of its nodes
@@ -25,9 +25,11 @@ TOKEN_LINE_WORDS_MAX = 3  # TOKEN NAME NAMESPACE
 PEM_BEGIN = re.compile(rb"-----BEGIN [A-Z0-9 ]+-----")
 # The search begins at a hyphen of the credential, since it finds a fixed byte much faster than a class.
 # The title of a key counts only with its data, which source code and notebooks put behind quotes and escapes.
+# A token is a word of its own, unless it follows an escape of JSON, of a URL or of a terminal.
 CREDENTIAL = re.compile(
     rb"""-(?=[A-Za-z2-7]{4})
-    ( (?<=(?<![\w-])[a-z2-7]{5}-) ([a-z2-7]{5}-){4}[a-z2-7] (?![\w-])
+    ( (?<= (?: (?<![\w-]) | (?<=\\[nrt]|[\d[]m) | (?<=%[\dA-Fa-f]{2}) | (?<=\\u[\dA-Fa-f]{4}) ) [a-z2-7]{5}-)
+      ([a-z2-7]{5}-){4}[a-z2-7] (?![\w-])
     | (?<=gossamer-) (invite|admin)-[a-z2-7]{40}
     | (?<=AGE-) SECRET-KEY-1[A-Z0-9]{58}
     | (?<=PuTTY-) User-Key-File-\d:\ (ssh|ecdsa)-

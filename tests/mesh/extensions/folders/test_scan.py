@@ -82,6 +82,7 @@ def test_a_token_file_is_skipped(tmp_path, line, count, encoding):
     [
         (f"TOKEN = {TOKEN!r}", True),
         (f"# {TOKEN}", True),
+        *((f"secret:{escape}{TOKEN}", True) for escape in (r"\n", r"\t", r"\u003e", "%3D", "\x1b[1m", "\x1b[m")),
         pytest.param(f"TOKEN = {TOKEN!r}\n" + "print(1)\n" * 9000, True, id="at the start of a long file"),
         (f"{TOKEN} kim\nprint(1)", True),
         (f"gossamer up --invite gossamer-invite-{'a' * 60}", True),
