@@ -100,7 +100,7 @@ def scan(
     secret_file = secret_file and secret_file.resolve()
     if _is_data_directory(root):
         raise FolderError(f"{root} is the data directory of a node. Use `gossamer backup` for it")
-    walk = _Walk(secret_file, [*map(Pattern, exclude)], follow_links, cache)
+    walk = _Walk(root, secret_file, [*map(Pattern, exclude)], follow_links, cache)
     private = ROOT if is_private(root.stat().st_mode) else None
     found = walk.run(_Directory(root, "", [*map(Pattern, include)], private))
     if cache is not None:
@@ -123,8 +123,9 @@ class _Walk:
     """One pass over a directory, which sorts its files into those that are sent and those that are skipped."""
 
     def __init__(
-        self, secret_file: Path | None, excludes: list[Pattern], follow_links: bool, cache: ScanCache | None
+        self, root: Path, secret_file: Path | None, excludes: list[Pattern], follow_links: bool, cache: ScanCache | None
     ) -> None:
+        self._root = root
         self._secret_file = secret_file
         self._excludes = excludes
         self._follow_links = follow_links
@@ -178,7 +179,7 @@ class _Walk:
             return NOT_INCLUDED if is_left_out else reason
         status = child.stat()
         doubt = _doubt_about_name(child)
-        private = parent.private or (path if is_private(status.st_mode) else None)
+        private = parent.private or (path if is_private(status.st_mode) or self._leads_into_private(child) else None)
         if stat.S_ISDIR(status.st_mode):
             includes = parent.includes
             if doubt and not is_included:
@@ -204,6 +205,11 @@ class _Walk:
             self._found.included.append(path)
         self._add(Entry(path, False, status.st_size, status.st_mtime_ns, bool(status.st_mode & stat.S_IXUSR), private))
         return None
+
+    def _leads_into_private(self, file: Path) -> bool:
+        """The directories above the root do not count, as for other files: a home directory is often private."""
+        directories = {*file.resolve().parents} - {*self._root.parents} if file.is_symlink() else ()
+        return any(is_private(directory.stat().st_mode) for directory in directories)
 
     def _add(self, entry: Entry) -> None:
         check_path(entry.path)

@@ -215,3 +215,15 @@ def test_only_links_to_ordinary_files_are_followed(tmp_path):
     found = scan(root, tmp_path / "phrase", exclude=unclear, follow_links=True)
     assert {entry.path: entry.size for entry in found.entries} == {"a": 0, "model": 5}
     assert {*found.skipped, "a", "model"} == {path.name for path in root.iterdir()}
+
+
+@pytest.mark.posix
+def test_a_link_into_a_private_directory_is_private(tmp_path):
+    write_files(tmp_path, dict.fromkeys(["tax/2026/salary", "photos/cat", "site/drafts/next"], b"x"))
+    for path in tmp_path.rglob("*"):
+        path.chmod(0o700 if path.name in ("tax", "drafts") else 0o755)
+    tmp_path.chmod(0o700)
+    for target in ("../tax/2026/salary", "../photos/cat", "drafts/next"):
+        (tmp_path / "site" / target.rpartition("/")[2]).symlink_to(target)
+    found = scan(tmp_path / "site", follow_links=True)
+    assert {entry.path for entry in found.entries if entry.private} == {"salary", "next", "drafts/next"}
