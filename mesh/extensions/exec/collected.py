@@ -20,23 +20,24 @@ from gossamer.transport.system.file_modes import make_directories
 RECORDS = ".gossamer-exec"
 
 
-def deliver(arrived: Path, folder: Path, umask: int) -> None:
+def deliver(arrived: Path, folder: Path, umask: int, *, has_failed: bool) -> None:
     """Move the content of ``arrived`` into ``folder``. This blocks, and raises ``OSError``.
 
     If something of the user's is in the way, it moves all to a new directory and raises ``FileProblem``. The files must
-    not be dropped, since the command cannot be repeated.
+    not be dropped, since the command cannot be repeated. One that ``has_failed`` replaces no earlier result either.
     """
     sources = list_files([(".", arrived)]).sources
     if not sources:
         return
     record = folder.parent / RECORDS / folder.name
     written = _unchanged(record, folder)
-    if obstacle := _find_obstacle(sources, folder, written):
+    if obstacle := _find_obstacle(sources, folder, {} if has_failed else written):
         beside = (folder.with_name(f"{folder.name}~{number}") for number in count(1))
         instead = next(path for path in beside if not os.path.lexists(path))
         make_directories(instead, umask)
         move_into(arrived, instead)
-        raise FileProblem(f"its files are in {instead}, since {obstacle} is in their way: move that")
+        cause = "may be a better result" if has_failed else "is in their way: move that"
+        raise FileProblem(f"its files are in {instead}, since {obstacle} {cause}")
     make_directories(folder, umask)
     move_into(arrived, folder)
     written |= {name: _stamp(source.status) for name, source in sources.items() if not source.is_directory}

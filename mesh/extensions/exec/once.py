@@ -61,7 +61,8 @@ class ExecJob(Job):
                 ended = await self._run_on(target, receiver)
                 await files.in_thread(receiver.discard_incomplete)
             try:
-                await files.in_thread(collected.deliver, partial, folder, self._order.umask)
+                has_failed = bool(ended.status or ended.problem)
+                await files.in_thread(collected.deliver, partial, folder, self._order.umask, has_failed=has_failed)
             except FileProblem as problem:
                 return Exit(ended.status, ", and ".join(filter(None, (ended.problem, files.sendable(str(problem))))))
             return ended

@@ -35,12 +35,13 @@ def test_files_go_there_and_back_with_their_modes_and_times(desk):
     words = ("--send", "job.sh", "--send", "data", "--collect", "res*", "--collect", "note", "--to", "got")
     desk.type("exec", *words, "--", "./job.sh", "0")
     lines, _ = desk.type("exec", "--on", "h1", "--json", *words, "--", "./job.sh", "3", code=1)
-    assert [*map(json.loads, lines)] == [{"machine": "h1", "status": 3, "problem": None}]
-    for name, note in (("h0", b"0\n"), ("h1", b"3\n")):
+    problem = f"its files are in {desk.folder}/got/h1~1, since {desk.folder}/got/h1/note may be a better result"
+    assert [*map(json.loads, lines)] == [{"machine": "h1", "status": 3, "problem": problem}]
+    for name, note in (("h0", b"0\n"), ("h1", b"0\n"), ("h1~1", b"3\n")):
         assert desk.files(f"got/{name}") == {"note": note, "results/large": large, os.fsdecode(b"results/\xff"): b""}
         status = (desk.folder / "got" / name / "results/large").stat()
         assert (stat.S_IMODE(status.st_mode), status.st_mtime) == (0o600, 1e9)
-    assert sorted(path.name for path in (desk.folder / "got").iterdir()) == [".gossamer-exec", "h0", "h1"]
+    assert sorted(path.name for path in (desk.folder / "got").iterdir()) == [".gossamer-exec", "h0", "h1", "h1~1"]
 
 
 @pytest.mark.parametrize("mine", ["file", "edit", "directory", "link"])
