@@ -55,7 +55,7 @@ class EachJob(Job):
         super().__init__(context, targets, order)
         assert order.to is not None
         self._inputs = [_Item(*root_of(name, path), os.fsdecode(origin)) for name, path, origin in inputs]
-        self._results = Results(order.to, order.umask)
+        self._results = Results(order.to, order.command, order.umask)
         self._digest = ""
         self._waiting: deque[_Item] = deque()
         self._unfinished = 0  # those items, and the running ones

@@ -2,7 +2,8 @@
 
 A result appears by one rename, after its line in the journal. That line has a digest of all that the result was made
 from, and the names in it. So a second run skips an input only if its result is whole, and would be made the same way.
-It replaces only what an earlier run has written for that input, and only if that is unchanged.
+It replaces only what an earlier run has written for that input, and only if that is unchanged. It removes only what
+the same command line has written, since the result of another one may be wanted beside this, or may be outdated.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from typing import NamedTuple
 
 from gossamer.mesh.core.control_request import NotSo
 from gossamer.mesh.extensions.exec.files import FileProblem, Source, list_files, move_into, sendable
+from gossamer.mesh.extensions.exec.item_output import FILE_NAME as STDOUT
 from gossamer.transport.system.file_modes import make_directories
 from gossamer.transport.system.files import folder_lock, replace
 
@@ -49,6 +51,7 @@ class _Made(NamedTuple):
     origin: str
     digest: str
     content: dict[str, list[int]]
+    command: str
 
 
 def _stamp(path: Path) -> list[int]:
@@ -56,11 +59,19 @@ def _stamp(path: Path) -> list[int]:
     return [] if path.is_dir() else [status.st_size, status.st_mtime_ns]
 
 
+def _refuse_removal(paths: Iterable[Path]) -> None:
+    """This ends the job, since all other inputs would fail likewise, each after its work."""
+    if file := next(filter(Path.is_file, paths), None):
+        remedy = "choose another --to, or delete the earlier results"
+        raise NotSo(sendable(f"{file} was made by another command, and this one would remove it: {remedy}"))
+
+
 class Results:
     """The methods block, and raise ``OSError`` and ``FileProblem``. ``origin`` is the input as it was given."""
 
-    def __init__(self, root: Path, umask: int) -> None:
+    def __init__(self, root: Path, command: list[bytes], umask: int) -> None:
         self._root = root
+        self._command = _digest([*map(os.fsdecode, command)])
         self._umask = umask
         self._journal = root / RECORDS / "journal"
         self.partial = root / RECORDS / "partial"  # for the results that are arriving
@@ -110,9 +121,11 @@ class Results:
             for inner in earlier | content:
                 if (path / inner).is_file() and _stamp(path / inner) != earlier.get(inner):
                     raise FileProblem(f"its result would replace {path / inner}, which you have written: move that")
+            if self._made[name].command != self._command:
+                _refuse_removal(path / inner for inner in earlier if inner not in content and inner != STDOUT)
             self._delete(path, [*earlier])
         with self._journal.open("ab", buffering=0) as journal:
-            journal.write(b"\n" + json.dumps([name, *_Made(origin, digest, content)]).encode())
+            journal.write(b"\n" + json.dumps([name, *_Made(origin, digest, content, self._command)]).encode())
             os.fsync(journal.fileno())
         if path.exists():  # with the user's own files
             move_into(partial / "files", path)

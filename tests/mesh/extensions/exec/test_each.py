@@ -131,6 +131,20 @@ def test_a_machine_on_which_all_fails_gets_few_inputs(desk, tmp_path):
     assert errors.count("has failed on h1") <= 6
 
 
+def test_another_command_neither_removes_nor_outlives_the_files_of_an_earlier_one(desk):
+    def run(script, code=0):
+        return desk.type("each", "song", "--to", "out", "--", "sh", "-c", script, code=code)[1]
+
+    desk.save("song", "")
+    run("echo 1 | tee mp3")
+    run("echo 2 > mp3")
+    assert "out/song/mp3 was made by another command" in run("echo 3 > ogg", code=1)
+    assert desk.files("out") == {"song/mp3": b"2\n"}
+    (desk.folder / "out/song/mp3").unlink()
+    run("echo 3 > ogg")
+    assert desk.files("out") == {"song/ogg": b"3\n"}
+
+
 @pytest.mark.parametrize("own", ["draft", "report"])
 def test_no_run_replaces_a_file_that_the_user_has_written(desk, own):
     desk.type("each", desk.save("a", "text"), "--to", "out", "--", "cp", "{}", "draft")

@@ -80,7 +80,7 @@ def test_lines_do_not_depend_on_how_the_bytes_arrive(text, size):
 
 def test_a_journal_that_was_cut_short_loses_only_its_last_line(tmp_path):
     def commit(name):
-        results = Results(tmp_path, 0)
+        results = Results(tmp_path, [], 0)
         with results.locked():
             results.load()
             (results.partial / "files").mkdir()
@@ -90,14 +90,14 @@ def test_a_journal_that_was_cut_short_loses_only_its_last_line(tmp_path):
     with (tmp_path / ".gossamer-each/journal").open("ab") as journal:
         journal.write(b'\n["b", "b", "dig')
     commit("c")
-    results = Results(tmp_path, 0)
+    results = Results(tmp_path, [], 0)
     with results.locked():
         results.load()
         assert [results.is_done(name, name, "digest") for name in "abc"] == [True, False, True]
         assert not results.is_done("a", "a", "another digest")
         with pytest.raises(NotSo, match="no result of this input"):
             results.is_done("a", "/elsewhere/a", "digest")
-        with pytest.raises(NotSo, match="another `gossamer each`"), Results(tmp_path, 0).locked():
+        with pytest.raises(NotSo, match="another `gossamer each`"), Results(tmp_path, [], 0).locked():
             pass
 
 
