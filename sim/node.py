@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, Generic, Literal, Protocol
 
 from gossamer.mesh.base.simulated_process import SIMULATED, WORLD_SECRET
+from gossamer.sim.base.errors import NotSimulated
 from gossamer.sim.base.faults import Fault, Overrides
 from gossamer.sim.base.occurrence import OWNER
 from gossamer.sim.base.process_globals import ProcessGlobals
@@ -24,7 +25,7 @@ from gossamer.sim.machine.machine import Machine, Process
 from gossamer.sim.machine.network import Network
 from gossamer.sim.machine.storage import Fate, SimStorage
 from gossamer.sim.process.app_modules import AppModules
-from gossamer.sim.process.entry_point import reloading
+from gossamer.sim.process.entry_point import module_of_arguments, reloading
 from gossamer.sim.process.file_calls import using_files_of
 from gossamer.sim.process.libraries import adapt_libraries
 from gossamer.sim.process.modules import AppGlobals
@@ -262,6 +263,11 @@ class SimNode(Generic[P]):
         try:
             # The options may have changed, and one that is a class of the app is replaced by its new copy too.
             found = reloading(program, self._app)
+            if module := module_of_arguments(program, self._app):
+                raise NotSimulated(
+                    f"the program of {self.name} is given an object of the test's copy of {module}, but loads that "
+                    f'module anew, with other classes and globals. Pass plain values, or World(share=["{module}"])'
+                )
         finally:
             ProcessGlobals.switch(before)
         if found is None:

@@ -23,6 +23,7 @@ from gossamer.sim.base.place import is_of_library
 from gossamer.sim.loop.bound import globals_of
 from gossamer.sim.process.app_modules import AppModules, calling_modules, file_of, package_of, spec_of
 from gossamer.sim.process.bytecode import code_of
+from gossamer.sim.process.module_state import modules_used_by, objects_in
 from gossamer.sim.process.patches import origin_of
 
 T = TypeVar("T")
@@ -72,7 +73,8 @@ def entry_point(main: Main, args: Collection[str], reloaded: Collection[str], sh
 
 def _function(main: Callable[[], object], app: AppModules) -> EntryPoint:
     title = getattr(main, "__name__", "main")
-    function, own_app = reloading(main, app) or (main, replace(app, keeps_imported=True))
+    found = None if module_of_arguments(main, app) else reloading(main, app)
+    function, own_app = found or (main, replace(app, keeps_imported=True))
     return EntryPoint(title, partial(_call, function), own_app)
 
 
@@ -86,9 +88,7 @@ def reloading(main: Callable[..., T], app: AppModules) -> tuple[Callable[..., T]
     if name is None:
         return None
 
-    # A class or a member of an enum would not equal that of the new copy. Other arguments may collect results.
-    given = (*call.args, *call.keywords.values())
-    names = {id(value): _name_of(value, app) for value in given if issubclass(type(value), type | Enum | FunctionType)}
+    names = {id(value): _name_of_argument(value, app) for value in (*call.args, *call.keywords.values())}
 
     def own_copy(value: Any) -> Any:
         return pkgutil.resolve_name(found) if (found := names.get(id(value))) else value
@@ -100,6 +100,25 @@ def reloading(main: Callable[..., T], app: AppModules) -> tuple[Callable[..., T]
 
     package = package_of(name.partition(":")[0])
     return run, replace(app, program=(package, *app.program))
+
+
+def module_of_arguments(main: Callable[..., Any], app: AppModules) -> str | None:
+    """Return a module of the app, if ``main`` is a ``partial`` with an object of it that ``reloading`` cannot replace.
+
+    Such an object belongs to the test's copy. It uses the globals there, and equals nothing of a new copy.
+    """
+    if type(main) is not partial:
+        return None
+    given = [value for value in (*main.args, *main.keywords.values()) if not _name_of_argument(value, app)]
+    found = (value if issubclass(type(value), type | FunctionType) else type(value) for value in objects_in(given))
+    homes = {origin_of(value) for value in {id(value): value for value in found}.values() if _name_of(value, app)}
+    used = modules_used_by(main.func, app.is_test) if homes else ()
+    return min((module.__name__ for module in used if module.__name__ in homes), default=None)
+
+
+def _name_of_argument(value: Any, app: AppModules) -> str | None:
+    """A class or a member of an enum would not equal that of the new copy. Other arguments may collect results."""
+    return _name_of(value, app) if issubclass(type(value), type | Enum | FunctionType) else None
 
 
 def _name_of(value: Any, app: AppModules) -> str | None:

@@ -1,11 +1,13 @@
-"""Refuses a restart at which a function of the test would find the globals that the app's last process has left.
+"""Fails a run in which a function of the test finds what another process has left in the globals of the app.
 
-Such a function uses the test's copy of the app, so an app that keeps its data only in memory would pass a crash test.
+Such a function uses the test's copy of the app. So an app that keeps its data only in memory would pass a crash test,
+and one that replicates nothing would have its data on every host.
 """
 
 from __future__ import annotations
 
 import sys
+from collections.abc import Mapping
 from functools import cached_property
 from types import ModuleType
 
@@ -13,7 +15,7 @@ from gossamer.sim.base.errors import NotSimulated
 from gossamer.sim.loop.bound import globals_of
 from gossamer.sim.process.app_modules import file_of
 from gossamer.sim.process.entry_point import EntryPoint
-from gossamer.sim.process.module_state import ModuleState, modules_used_by
+from gossamer.sim.process.module_state import ModuleState, modules_used_by, names_used_by
 
 VALUES_MAX = 200  # compared in one global. It is done around each turn, to tell the process's changes from others'
 NAMES_SHOWN_MAX = 5
@@ -31,11 +33,23 @@ class KeptGlobals:
         if not self._modules:
             return None
         if self._state is not None and (names := self._state.still_changed()):
-            raise NotSimulated(self._refusal(label, names))
+            event = f"{label} would start again with what its last process left"
+            raise NotSimulated(self._refusal(event, names, "a real restart loses"))
         shared = [module for name, module in [*sys.modules.items()] if self._entry.app.is_shared(name)]
         values = [value for module in shared for value in globals_of(module).values()]
         self._state = ModuleState(self._modules, shared=values, values_max=VALUES_MAX)
         return self._state
+
+    def require_unshared(self, label: str, others: Mapping[str, KeptGlobals]) -> None:
+        """Raise ``NotSimulated`` if the code of another program mentions a global that this one has changed."""
+        changed = [] if self._state is None else sorted(self._state.changed)
+        for other_label, other in others.items() if changed else ():
+            if other is not self and other._state is not None:
+                mentioned = names_used_by(other._entry.run, other._modules)
+                names = [name for name in changed if name.rpartition(".")[2] in mentioned and other._state.has(name)]
+                if names:
+                    event = f"{other_label} can see what {label} has put"
+                    raise NotSimulated(self._refusal(event, names, "real processes do not share"))
 
     @cached_property
     def _modules(self) -> list[ModuleType]:
@@ -44,15 +58,15 @@ class KeptGlobals:
         used = modules_used_by(self._entry.run, app.is_test) if app.keeps_imported else []
         return [module for module in used if app.reloads(module.__name__, file_of(module), with_package=True)]
 
-    def _refusal(self, label: str, names: list[str]) -> str:
+    def _refusal(self, event: str, names: list[str], truth: str) -> str:
         modules = [module.__name__ for module in self._modules]
         owners = {max((module for module in modules if name.startswith(f"{module}.")), key=len) for name in names}
         shown = ", ".join(names[:NAMES_SHOWN_MAX]) + (" and more" if len(names) > NAMES_SHOWN_MAX else "")
         first = min(owners)
         share = ", ".join(f'"{owner}"' for owner in sorted(owners))
         return (
-            f"{label} would start again with what its last process left in the global {shown}, which a real restart "
-            "loses. Its program is a lambda, a function or an object of the test, so the app is not loaded anew. "
-            f"Pass the app's own function, as in {first}.main or partial({first}.main, 80). "
-            f"If the global may survive, pass share=[{share}]"
+            f"{event} in the global {shown}, which {truth}. The app is not loaded anew, since the program is a lambda "
+            "or a function of the test, or is given an object that the test has made. Pass the app's own function, "
+            f"with plain values, as in {first}.main or partial({first}.main, 80). "
+            f"If the global is shared on purpose, pass share=[{share}]"
         )

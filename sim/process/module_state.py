@@ -25,6 +25,7 @@ VALUES_MAX = 2000  # how many values nested in one global are compared, breadth 
 
 _PLAIN = (str, bytes, int, type(None))
 _COLLECTIONS = (dict, list, tuple, set, deque, bytearray)
+_CONTAINERS = (*_COLLECTIONS, partial, MethodType, CellType)
 _DEFINITIONS = (ModuleType, FunctionType, type, property, staticmethod, classmethod, MemberDescriptorType)
 _MISSING = object()
 
@@ -62,6 +63,10 @@ class ModuleState:
             for name, found in now.items():
                 if found != (before := self._before.get(name, [id(_MISSING)])):
                     self.changed[name] = before
+
+    def has(self, name: str) -> bool:
+        """Whether that global is in one of the modules."""
+        return name.startswith(tuple(f"{module}." for module in self._modules))
 
     def still_changed(self) -> list[str]:
         """Those of the changed globals that have not got their earlier content back."""
@@ -161,9 +166,55 @@ def modules_used_by(function: Callable[..., Any], is_test: Callable[[str], bool]
                     pending += (value.__globals__.get(name), modules.get(name))
         elif issubclass(kind, ModuleType):
             pending += globals_of(value).values() if origin in modules else ()
-        elif origin in modules or issubclass(kind, (*_COLLECTIONS, partial, MethodType, CellType)):
+        elif origin in modules or issubclass(kind, _CONTAINERS):
             pending += gc.get_referents(value)[:VALUES_MAX]
     return [module for module in of_app.values() if id(module) in seen]
+
+
+def names_used_by(function: Callable[..., Any], modules: Collection[ModuleType]) -> set[str]:
+    """The names of globals and attributes in the code that ``function`` can reach, in the test and in ``modules``."""
+    of_app = {module.__name__: module for module in modules}
+    # An object of a framework hides the functions that it calls, so it stands for all of its module.
+    homes = {id(value): module for module in modules for value in globals_of(module).values() if _is_opaque(value)}
+    names: set[str] = set()
+    seen: dict[int, object] = {}
+    pending: list[object] = [function]
+    while pending:
+        value = pending.pop()
+        kind = type(value)
+        if id(value) in seen or issubclass(kind, (*_PLAIN, ModuleType)):
+            continue
+        seen[id(value)] = value
+        origin = origin_of(value)
+        if not _is_of_project(origin, sys.modules.get(origin)) and not issubclass(kind, _CONTAINERS):
+            if "__wrapped__" in globals_of(value):
+                pending.append(globals_of(value)["__wrapped__"])
+            elif id(value) in homes:
+                pending += globals_of(homes[id(value)]).values()
+        elif type(value) is FunctionType:
+            names.update(own_names := [*_names_in(value.__code__)])
+            pending += (value.__closure__, value.__defaults__, value.__kwdefaults__)
+            for namespace in (value.__globals__, *map(globals_of, of_app.values())):
+                pending += map(namespace.get, own_names)
+        else:
+            pending += gc.get_referents(value)[:VALUES_MAX]
+    return names
+
+
+def _is_opaque(value: object) -> bool:
+    return callable(value) and not issubclass(type(value), _DEFINITIONS)
+
+
+def objects_in(values: Iterable[object]) -> Iterator[object]:
+    """The first ``VALUES_MAX`` objects that ``values`` are or hold, without what definitions refer to."""
+    found = {id(value): value for value in values}
+    queue = [*found.values()]
+    for value in queue:  # a breadth-first search, which appends to this list
+        yield value
+        if not issubclass(type(value), _DEFINITIONS) and not origin_of(value).startswith("gossamer."):
+            parts = {id(part): part for part in gc.get_referents(value)[:VALUES_MAX] if id(part) not in found}
+            found |= parts
+            queue += islice(parts.values(), max(0, VALUES_MAX - len(queue)))
 
 
 def _is_of_project(name: str, module: object) -> bool:

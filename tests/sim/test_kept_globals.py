@@ -1,10 +1,11 @@
-"""A function of the test cannot carry the app's globals over a restart unnoticed, and harmless ones are let through."""
+"""A function of the test cannot carry the app's globals over a restart or to another host, unless they are harmless."""
 
 import asyncio
 import importlib
 import sys
 import time
 from functools import partial
+from types import SimpleNamespace
 from unittest import mock
 
 import pytest
@@ -12,7 +13,7 @@ import pytest
 from gossamer.sim import NodeFailed, NotSimulated, World
 
 STORE = """
-import argparse, enum, functools, itertools, logging, time
+import argparse, enum, functools, itertools, logging, time, unittest.mock
 from ledger import ROWS
 
 class Table:
@@ -47,6 +48,20 @@ def main(code="DATA.append(1)"):
     time.sleep(99)
 
 app = argparse.Namespace(serve=main)
+
+def put(): DATA.append(1)
+def get(): return len(DATA)
+def ping(): return square(2)
+def check(config): assert config.mode is Mode.READ
+def use(reader): reader.read()
+
+class Reader:
+    def read(self): return get()
+
+class Config:
+    mode = None
+
+routes = unittest.mock.Mock(side_effect=get)  # stands for a framework
 """
 RESULTS = []
 
@@ -85,6 +100,7 @@ SPELLINGS = {
     "function": lambda store: imports_the_app,
     "method": lambda store: store.Server().run,
     "imported function": lambda store: lambda main=store.main: main(),
+    "object as an argument": lambda store: partial(store.Server.run, store.Server()),
     "object of a framework": lambda store: partial(lambda app: app.serve(), store.app),
 }
 
@@ -159,6 +175,43 @@ def test_harmless_changes_are_not_refused_and_leave_the_trace_alone(store, code)
         store.main(code)
 
     assert crash_and_restart(main) == crash_and_restart(main, share=["store", "ledger"])
+
+
+READERS = {
+    "function": lambda store: lambda: store.get(),
+    "global": lambda store: lambda: len(store.DATA),
+    "imported function": lambda store: lambda get=store.get: get(),
+    "class": lambda store: lambda: store.Reader().read(),
+    "object as an argument": lambda store: partial(store.use, store.Reader()),
+    "object of a framework": lambda store: lambda: store.routes(),
+}
+
+
+def run_two(first, second, **options):
+    with World(1, **options) as world:
+        world.host("a", first)
+        world.host("b", second)
+        world.run_for(1)
+
+
+@pytest.mark.parametrize("reader", READERS)
+def test_a_global_does_not_reach_another_host_unnoticed(store, reader):
+    with pytest.raises(NotSimulated, match=r"b can see what a has put in the global store\.DATA, which"):
+        run_two(lambda: store.put(), READERS[reader](store))
+    run_two(lambda: store.put(), READERS[reader](store), share=["store"])
+    run_two(store.put, READERS[reader](store))
+
+
+def test_a_client_may_be_in_the_module_of_its_server(store):
+    run_two(lambda: store.put(), lambda: store.ping())
+    assert store.DATA == [1]
+
+
+@pytest.mark.parametrize("kind", ["of the app", "of the library"])
+def test_an_object_as_an_argument_has_the_classes_of_its_program(store, kind):
+    config = store.Config() if kind == "of the app" else SimpleNamespace()
+    config.mode = store.Mode.READ
+    run_two(partial(store.check, config), partial(store.check, config=config))
 
 
 def test_changes_by_the_test_and_by_other_hosts_are_not_refused(store):

@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from gossamer.sim import World, scenario
+from gossamer.sim import NotSimulated, World, scenario
 
 BOOKING = """
 from __future__ import annotations
@@ -37,8 +37,8 @@ def check_modules():
     assert booking.TAKEN is TAKEN
     assert type(pickle.loads(pickle.dumps(Seat(1)))) is Seat
 
-def make(name, mode=Mode.OPEN, **options):
-    assert mode is Mode.OPEN
+def make(name, mode=Mode.OPEN, modes={}, **options):
+    assert {mode, *modes.values()} == {Mode.OPEN}
     node = Node(name, **options)
     node.loaded = LOADED
     agent = Agent(name)
@@ -131,6 +131,16 @@ def test_a_restart_by_another_process_loads_the_program_anew(booking, restarter)
         world.run_in(b if restarter == "node" else world.host("operator"), restart())
         world.run_for(1.0)
         assert [book(world, a), book(world, b)] == [True, False]
+
+
+def test_an_object_of_the_tests_copy_is_refused_unless_that_is_shared(booking):
+    def make(**shared):
+        with World(**shared) as world:
+            world.spawn(1, program=booking.make, modes={"a": booking.Mode.OPEN})
+
+    with pytest.raises(NotSimulated, match=r'copy of booking.*share=\["booking"\]'):
+        make()
+    make(share=["booking"])
 
 
 @pytest.mark.parametrize("how", ["share", "closure"])
