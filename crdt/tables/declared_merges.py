@@ -23,16 +23,17 @@ def outlasts_a_delete(creations: Sequence[Written]) -> bool:
 def winning_cell(writes: Sequence[Written], creations: Sequence[Written]) -> Written:
     """Choose the latest UPDATE, or else the earliest INSERT, or else the earliest migration.
 
+    Among migrations, an UPDATE comes first too: it follows the INSERT in the app's history, whenever each has run.
+
     ``writes`` are in the order of ``RegisterStore.ordered``, which breaks ties alike on all replicas.
     """
     ends = {dot & INDEX_MASK: dot for dot, _, _ in creations}  # a creation's mark is its last operation
 
     def priority(write: Written) -> tuple[int, int]:
         dot, stamp, _ = write
+        is_insert = dot <= ends.get(dot & INDEX_MASK, 0)
         if stamp < WEAK_STAMP_MAX:
-            return 0, stamp  # these fall with time
-        if dot <= ends.get(dot & INDEX_MASK, 0):
-            return 1, -stamp
-        return 2, stamp
+            return (0 if is_insert else 1), stamp  # these fall with time
+        return (2, -stamp) if is_insert else (3, stamp)
 
     return max(writes, key=priority)
