@@ -16,7 +16,7 @@ class Migrations:
 
     def __init__(self) -> None:
         self.is_importing = False
-        self._added: set[tuple[str, str]] = set()  # the tables and names of new columns, until rows are committed
+        self._added: set[tuple[str, str]] = set()  # the tables and names of new columns, until they are filled
 
     def on_added(self, table: str, columns: set[str]) -> None:
         self._added |= {(table, column) for column in columns}
@@ -24,7 +24,7 @@ class Migrations:
     def classify(self, changeset: Changeset) -> bool:
         """Return whether the rows of this commit belong to a migration.
 
-        In ``sqlite3``, ADD COLUMN commits by itself. So the next commit counts too, if it only fills such columns.
+        In ``sqlite3``, ADD COLUMN commits by itself. So the next commits count too, while each only fills such columns.
         """
         if not changeset.rows:
             return False
@@ -37,5 +37,7 @@ class Migrations:
             return True
         if not added or any(rows.inserted or rows.deleted for rows in changeset.rows):
             return False
-        updated = ((rows.table, name) for rows in changeset.rows for cells in rows.updated.values() for name in cells)
-        return added.issuperset(updated)
+        updated = {(rows.table, name) for rows in changeset.rows for cells in rows.updated.values() for name in cells}
+        if updated <= added:
+            self._added = added - updated
+        return updated <= added

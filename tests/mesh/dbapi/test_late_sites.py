@@ -3,7 +3,7 @@
 import sqlite3
 import time
 from contextlib import closing
-from itertools import count
+from itertools import count, permutations
 from random import Random
 
 import pytest
@@ -57,6 +57,17 @@ def test_a_backfill_replaces_no_edit(hall, van, form):
     with together(hall, van) as dbs:
         for db in dbs:
             assert rows(db, "SELECT trim(password), hint FROM user") == [("new", "pet"), ("b", "none")]
+
+
+def test_each_added_column_may_have_a_backfill_of_its_own(hall, van):
+    hall.offline(f"{USERS}; INSERT INTO user VALUES (1, 'a', 0)")
+    meet(hall, van)
+    added = "ALTER TABLE user ADD COLUMN hint; ALTER TABLE user ADD COLUMN phone"
+    migration = f"{added}; UPDATE user SET hint = 'none'; UPDATE user SET phone = 'none'"
+    hall.offline(f"{migration}; UPDATE user SET hint = 'pet', phone = '112'")
+    van.offline(migration)
+    with together(hall, van) as (db, _):
+        assert rows(db, "SELECT hint, phone FROM user") == [("pet", "112")]
 
 
 def test_the_first_edit_of_an_added_column_is_no_backfill(hall, van):
@@ -133,6 +144,21 @@ class Replica:
         for id, cells in changed.updated.items():
             for name, cell in cells.items():
                 self.plain.execute(f"UPDATE t SET {name} = ? WHERE id = ?", (cell, id))
+
+
+@pytest.mark.parametrize("order", ["aab", "aba", "baa"])
+def test_a_site_with_only_the_first_migration_does_not_undo_the_second(order):
+    clock = count(1_800_000_000_000, 1000).__next__
+    sites = {name: Replica(name, clock) for name in "ab"}
+    for site in map(sites.get, order):
+        if site.columns:
+            site.commit([SchemaChange("extend", "t", "ALTER TABLE t ADD COLUMN c1")], updated={"0": {"c0": 20}})
+        else:
+            site.migrate(0, 1, iter([19]))
+    for site, other in permutations(sites.values()):
+        site.doc.join(other.doc.snapshot())
+        assert next(iter(plain_records(site.doc, "t", ["0"])))["c0"] == 20
+        site.plain.close()
 
 
 @pytest.mark.parametrize("seed", [*range(4), *(pytest.param(it, marks=pytest.mark.soak) for it in range(4, 200))])
