@@ -57,11 +57,13 @@ def test_members_that_may_know_more_are_named_also_after_they_left_and_after_a_r
     started[0].terminate()
     started[0].wait()
     replace = "admin", "replace", "--spare", spare, "--key", new
-    assert "unreachable: office" in nodes.run(*replace, "--data", "hall").stderr
+    private = "namespace", "private", "hr", "--key", key
+    for words in (replace, private):
+        assert "unreachable: office" in nodes.run(*words, "--data", "hall").stderr
     started[1].kill()
     started[1].wait()
     nodes.start("hall", "--invite", lines["hall"], program=None)
-    for words in (replace, ("namespace", "private", "hr", "--key", key)):
+    for words in (replace, private):
         assert "unreachable: office" in nodes.run(*words, "--data", "hall").stderr
     nodes.json("revoke", "office", "--key", key, "--data", "hall")  # the remedy that the error names
     nodes.json(*replace, "--data", "hall")

@@ -63,7 +63,7 @@ def private(name: str, key_file: Path, force: bool, data: Path | None, mesh: str
             why = "members that have only the secret would not be notified"
             raise ControlError(why, f"first run: gossamer admin close --key {key_file}")
         if name not in trust.private:
-            if (absent := held["absent"]) and not force:
+            if (absent := sorted({*held["absent"], *held["left"]})) and not force:  # one that left may start offline
                 why = f"unreachable: {', '.join(absent)}. They treat {name} as public until they reconnect"
                 raise ControlError(why, "reconnect them, or add --force")
             if not force and client.ask("task-list", namespace=name, is_open=True, limit=1)["tasks"]:
