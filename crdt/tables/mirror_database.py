@@ -50,8 +50,9 @@ class Connection(sqlite3.Connection):
 class Snapshot:
     """A connection that sees the database as it was at one moment, after ``catch_up``. One thread at a time uses it."""
 
-    def __init__(self, connection: Connection, version: object) -> None:
+    def __init__(self, connection: Connection, version: object, writer: Connection | None = None) -> None:
         self.connection = connection
+        self.writer = writer  # of the same file; None for a copy in memory
         self.version = version
         self.backlog: list[bytes] = []  # the writes that a copy in memory lacks
 
@@ -177,7 +178,7 @@ class MirrorDatabase:
         reader = self.connect_again("ro")
         reader.execute("BEGIN")
         reader.execute("PRAGMA schema_version").fetchall()  # the first read decides what a transaction sees
-        return Snapshot(reader, self._version)
+        return Snapshot(reader, self._version, self.connection)
 
     def give_back(self, snapshot: Snapshot) -> None:
         """Keep a snapshot for the next statement, if that can use it."""

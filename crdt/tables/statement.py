@@ -42,6 +42,10 @@ class MirrorDamaged(Exception):
     """The file of the mirror is damaged."""
 
 
+class MirrorClosed(Exception):
+    """The mirror has given up its file during a read. It empties such a file, so what was read may be wrong."""
+
+
 class Checked(NamedTuple):
     """A statement that may run. It reads ``tables``, and a value in it has at most ``value_bytes_max``."""
 

@@ -25,7 +25,15 @@ from gossamer.crdt.tables.query import Query
 from gossamer.crdt.tables.searches import Fetch, NotCurrent, Search, Steps, run_steps
 from gossamer.crdt.tables.sql_functions import add_functions
 from gossamer.crdt.tables.sql_tables import Column, TableModel, columns_of
-from gossamer.crdt.tables.statement import Checked, MirrorDamaged, open_table_functions, reason_of, restrict, view
+from gossamer.crdt.tables.statement import (
+    Checked,
+    MirrorClosed,
+    MirrorDamaged,
+    open_table_functions,
+    reason_of,
+    restrict,
+    view,
+)
 from gossamer.crdt.tables.table_reader import Overlay, TableReader
 from gossamer.crdt.tables.unfit import query_error
 
@@ -140,7 +148,7 @@ def run(
     parameters: Sequence[Cell],
     must_end: Callable[[], bool],
 ) -> Result:
-    """Raises ``InvalidValue`` and ``MirrorDamaged``.
+    """Raises ``InvalidValue``, ``MirrorDamaged`` and ``MirrorClosed``.
 
     ``must_end`` is asked after each ``PROGRESS_STEPS``. After an error, the snapshot must be closed.
     """
@@ -160,6 +168,13 @@ def run(
         raise InvalidValue(f"the statement failed: {reason_of(wrong)}") from None
     finally:
         connection.set_progress_handler(None, 0)
+        _require_open(snapshot)
+
+
+def _require_open(snapshot: Snapshot) -> None:
+    """This replaces any result or error, since SQLite reads zeros from a file that was emptied."""
+    if snapshot.writer is not None and not snapshot.writer.is_open:
+        raise MirrorClosed
 
 
 def run_short(
@@ -187,13 +202,16 @@ def run_short(
 
 
 def read_table(snapshot: Snapshot, key: str, table: SqlTable) -> Generator[list[tuple[Cell, ...]], None, None]:
-    """Yield all rows of a table in batches, without a statement's limits. Raises ``MirrorDamaged``."""
+    """Yield all rows of a table in batches, without a statement's limits. Raises as ``run`` does."""
     try:
         _define(opened(snapshot), {key: table})
         cursor = snapshot.connection.execute(f"SELECT * FROM temp.{quoted(key)}")
         while rows := cursor.fetchmany(BATCH_ROWS):
+            _require_open(snapshot)
             yield rows
+        _require_open(snapshot)
     except sqlite3.Error as wrong:
+        _require_open(snapshot)
         if getattr(wrong, "sqlite_errorcode", 0) & 0xFF in _DAMAGE:
             raise MirrorDamaged(str(wrong)) from None
         raise

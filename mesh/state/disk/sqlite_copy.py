@@ -129,7 +129,7 @@ class CopyFile:
 def write_copy(
     file: CopyFile, plan: CopyPlan, snapshot: Snapshot, views: Mapping[str, SqlTable], must_end: Callable[[], bool]
 ) -> None:
-    """Raises ``OSError`` and ``MirrorDamaged``."""
+    """Raises ``OSError``, ``MirrorDamaged`` and ``MirrorClosed``."""
     try:
         file.begin(plan)
         for key in plan.tables:

@@ -51,6 +51,7 @@ T = TypeVar("T")
 
 THREADS_MAX = 5  # statements of one space that run at once; further ones wait
 REPEATS_MAX = 4  # of those, repeated runs of live queries, so that ``sql`` does not wait behind all of them
+ATTEMPTS_MAX = 4  # of a read whose file is damaged or replaced, as by an erasure
 CHECKED_MAX = 256  # statements that need not be compiled twice at their next use
 STEP_NS = 100  # what a step of SQLite counts for in the simulator, whose clock stands still while a thread works
 
@@ -235,7 +236,7 @@ class Statements:
         self, opened: Mapping[str, TableModel]
     ) -> AsyncGenerator[CopyPlan | tuple[str, list[tuple[Cell, ...]]], None]:
         """For a client that has ``opened`` these tables: yield the plan of a copy, and then its rows in batches."""
-        from gossamer.crdt.tables.statement import MirrorDamaged
+        from gossamer.crdt.tables.statement import MirrorClosed, MirrorDamaged
         from gossamer.crdt.tables.statement_run import read_table
 
         job = _Job(is_repeat=True)  # so that slow clients leave a slot to statements
@@ -253,6 +254,8 @@ class Statements:
                         await asyncio.sleep(0)
             if job.is_interrupted:
                 raise Closed(f"space {self._state.title!r}")
+        except MirrorClosed:
+            raise self._replaced() from None
         except MirrorDamaged as damage:
             self._indexes.discard()
             raise StorageFault(
@@ -316,17 +319,25 @@ class Statements:
     # -- steps of both -------------------------------------------------------------------------------------------------
 
     async def _retry_after_damage(self, attempt: Callable[[], Awaitable[T]]) -> T:
-        from gossamer.crdt.tables.statement import MirrorDamaged
+        from gossamer.crdt.tables.statement import MirrorClosed, MirrorDamaged
 
-        try:
-            return await attempt()
-        except MirrorDamaged:
+        was_damaged = False
+        for _ in range(ATTEMPTS_MAX):
+            try:
+                return await attempt()
+            except MirrorClosed:
+                continue
+            except MirrorDamaged as damage:
+                if was_damaged:
+                    text = f"new indexes of space {self._state.title!r} are damaged too: {damage}"
+                    raise StorageFault(text) from None
+            was_damaged = True
             self._writer.check_home()
             self._indexes.discard()
-        try:
-            return await attempt()
-        except MirrorDamaged as damage:
-            raise StorageFault(f"new indexes of space {self._state.title!r} are damaged too: {damage}") from None
+        raise self._replaced()
+
+    def _replaced(self) -> StorageFault:
+        return StorageFault(f"the indexes of space {self._state.title!r} were replaced during the read: try again")
 
     async def _begin(
         self,

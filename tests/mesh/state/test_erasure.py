@@ -19,12 +19,14 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from gossamer import ControlSocket, Node, StorageFault, Text
+from gossamer.crdt.tables import statement_run
 from gossamer.mesh.core.compaction import CompactionExtension
 from gossamer.mesh.state.disk.space_budget import SpaceBudget
 from gossamer.mesh.trust.admin_key import AdminKey
 from gossamer.mesh.trust.statements import Privacy
 from gossamer.sim import World
 from tests.inside import replica
+from tests.mesh.cli.fake_node import eventually
 from tests.mesh.cli.test_commands import gossamer
 
 MARK = re.compile(rb"mark-\d{6}-end")
@@ -309,6 +311,34 @@ async def test_writes_and_statements_continue_meanwhile(tmp_path) -> None:
     assert not deleted & marks_in(tmp_path)
     async with node_in(tmp_path / "shop") as node:
         assert dict(node.table("customers", Customer)) == expected
+
+
+@pytest.mark.posix
+@pytest.mark.parametrize("is_copy", [False, True])
+async def test_a_read_begins_again_if_erasures_empty_its_file(tmp_path, monkeypatch, caplog, is_copy):
+    def define_and_erase(*arguments):
+        define(*arguments)
+        if next(reads) < 2:
+            assert not asyncio.run_coroutine_threadsafe(problems_of(node), loop).result()
+
+    define = statement_run._define
+    reads = count()
+    loop = asyncio.get_running_loop()
+    select = "SELECT name FROM customers ORDER BY name"
+    async with node_in(tmp_path / "shop") as node:
+        await add_and_delete(node)
+        expected = sorted(record.name for record in node.table("customers", Customer).values())
+        await node.space().sql("SELECT count(*) FROM customers")
+        await eventually(lambda: any((tmp_path / "shop/indexes").glob("*/mirror.db")))
+        monkeypatch.setattr(statement_run, "_define", define_and_erase)
+        if is_copy:
+            await node.space().to_sqlite(tmp_path / "copy.db")
+            with closing(sqlite3.connect(tmp_path / "copy.db")) as copy:
+                assert [name for (name,) in copy.execute(select)] == expected
+        else:
+            assert [row["name"] for row in await node.space().sql(select)] == expected
+    assert next(reads) > 1
+    assert "damaged" not in caplog.text
 
 
 async def test_deleted_blobs_store_entries_and_dropped_spaces_are_erased(tmp_path) -> None:
