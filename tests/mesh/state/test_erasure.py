@@ -316,12 +316,12 @@ async def test_writes_and_statements_continue_meanwhile(tmp_path) -> None:
 @pytest.mark.posix
 @pytest.mark.parametrize("is_copy", [False, True])
 async def test_a_read_begins_again_if_erasures_empty_its_file(tmp_path, monkeypatch, caplog, is_copy):
-    def define_and_erase(*arguments):
-        define(*arguments)
+    def erase_and_open(snapshot):
         if next(reads) < 2:
             assert not asyncio.run_coroutine_threadsafe(problems_of(node), loop).result()
+        return opened(snapshot)
 
-    define = statement_run._define
+    opened = statement_run.opened
     reads = count()
     loop = asyncio.get_running_loop()
     select = "SELECT name FROM customers ORDER BY name"
@@ -330,7 +330,7 @@ async def test_a_read_begins_again_if_erasures_empty_its_file(tmp_path, monkeypa
         expected = sorted(record.name for record in node.table("customers", Customer).values())
         await node.space().sql("SELECT count(*) FROM customers")
         await eventually(lambda: any((tmp_path / "shop/indexes").glob("*/mirror.db")))
-        monkeypatch.setattr(statement_run, "_define", define_and_erase)
+        monkeypatch.setattr(statement_run, "opened", erase_and_open)
         if is_copy:
             await node.space().to_sqlite(tmp_path / "copy.db")
             with closing(sqlite3.connect(tmp_path / "copy.db")) as copy:
