@@ -23,7 +23,6 @@ from gossamer.mesh.extensions.exec.arguments import could_become_code
 from gossamer.mesh.extensions.exec.cli import paths
 from gossamer.mesh.extensions.exec.cli.lines import Lines
 from gossamer.transport.system.console import is_closed_pipe
-from gossamer.transport.system.file_modes import own_umask
 
 COMMAND_BYTES_MAX = 100_000  # it travels in one message
 INPUTS_AT_ONCE = 256
@@ -71,6 +70,8 @@ def _job_options(function: F) -> F:
 
 
 def _order(on: Sequence[str], send: Iterable[paths.Given], to: Path | None) -> dict[str, Any]:
+    from gossamer.transport.system.file_modes import own_umask
+
     command = [*map(os.fsencode, click.get_current_context().meta[_COMMAND])]
     if sum(map(len, command)) + 3 * len(command) > COMMAND_BYTES_MAX:
         raise Misused(f"the command is longer than {COMMAND_BYTES_MAX:,} bytes", "put it into a script, for --send")

@@ -18,7 +18,6 @@ from gossamer.mesh.cli.input.options import PathName, client_of, node_options
 from gossamer.mesh.cli.output.printer import Output, complain
 from gossamer.mesh.cli.output.progress import ProgressLine
 from gossamer.mesh.control.errors import ControlError, Misused, Refused, Unanswered
-from gossamer.transport.system.file_modes import own_umask
 
 if TYPE_CHECKING:
     from gossamer.mesh.control.connection import Client
@@ -195,6 +194,7 @@ def pull(
     The JSON has the keys name, version, files, bytes, written, removed and kept, with --follow once for each version.
     """
     from gossamer.mesh.extensions.folders.target import Target
+    from gossamer.transport.system.file_modes import own_umask
     from gossamer.transport.system.files import folder_lock
 
     check_folder_name(name)
@@ -230,6 +230,8 @@ def _follow(client: Client, name: str, root: Path, out: Output) -> None:
 
 
 def _events_across_restarts(client: Client, name: str, root: Path) -> Iterator[dict[str, Any]]:
+    from gossamer.transport.system.file_modes import own_umask
+
     while True:
         try:
             yield from client.stream("folder-pull", name=name, path=str(root), follow=True, umask=own_umask())
