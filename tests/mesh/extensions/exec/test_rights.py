@@ -44,7 +44,7 @@ async def test_a_machine_without_the_option_and_a_client_run_nothing(nodes, tmp_
     joining = {"secret": SECRET, "mesh": nodes.mesh}
     async with Node("caller", bootstrap=nodes.hosts[0].address, **joining, **ALONE) as caller:
         assert await refusals(caller, "h2", tmp_path / "ran") == ("it no longer allows commands",) * 2
-    order = {"command": [b"touch", bytes(tmp_path / "ran")], "on": [], "send": [], "to": None}
+    order = {"command": [b"touch", bytes(tmp_path / "ran")], "on": [], "send": [], "to": None, "umask": 0o022}
     client = RemoteControl(Client(nodes.hosts[0].address, **joining))
     with closing(client), pytest.raises(ControlError, match="possible only on the machine of a node"):
         await asyncio.to_thread(lambda: next(client.stream("exec", order=order, collect=[])))
