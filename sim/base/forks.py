@@ -16,6 +16,7 @@ import pickle
 import signal
 import sys
 import tempfile
+import time
 import traceback
 import warnings
 from collections.abc import Callable, Hashable, Sequence
@@ -32,6 +33,7 @@ Call = tuple[Callable[..., object], tuple[Hashable, ...]]
 
 CAN_FORK = sys.platform == "linux"  # the system libraries of macOS do not survive a fork
 CLEAN_UP_S = 10  # an interrupted child is killed after this time
+POLL_S = 0.01  # for the end of such a child
 PR_SET_PDEATHSIG = 1  # see prctl(2)
 _STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
 
@@ -117,7 +119,12 @@ def _stop_child() -> None:
     for pid in _children:
         with suppress(ProcessLookupError, ChildProcessError):
             os.kill(pid, signal.SIGTERM)
-            os.waitpid(pid, 0)
+            # Python misses a signal that arrives just before a wait begins. Such a child never sets its own limit.
+            deadline = time.monotonic() + 2 * CLEAN_UP_S
+            while not os.waitpid(pid, os.WNOHANG)[0]:
+                if time.monotonic() > deadline:
+                    os.kill(pid, signal.SIGKILL)
+                time.sleep(POLL_S)
     _children.clear()
 
 

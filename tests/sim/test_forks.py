@@ -149,6 +149,23 @@ print("survived")
     assert output_of(sys.executable, "-c", program) == "forking\n"
 
 
+def test_a_stopped_worker_kills_a_child_that_has_missed_the_signal():
+    program = """
+import os, signal, time
+from gossamer.sim.base import forks
+forks.CLEAN_UP_S = 0.1
+signal.signal(signal.SIGTERM, forks.exit_with_child)
+def work():
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    print("deaf", flush=True)
+    os.kill(os.getppid(), signal.SIGTERM)
+    time.sleep(1000)
+    print("survived")
+forks.run_forked(work)
+"""
+    assert output_of(sys.executable, "-c", program) == "deaf\n"
+
+
 def test_pytest_reports_forked_seeds_and_keeps_the_fixtures_of_other_tests():
     printed = output_of(sys.executable, "-m", "pytest", "--sim-fork")
     assert "2 failed, 6 passed" in printed
