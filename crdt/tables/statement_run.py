@@ -202,7 +202,10 @@ def run_short(
 
 
 def read_table(snapshot: Snapshot, key: str, table: SqlTable) -> Generator[list[tuple[Cell, ...]], None, None]:
-    """Yield all rows of a table in batches, without a statement's limits. Raises as ``run`` does."""
+    """Yield all rows of a table in batches, without a statement's limits.
+
+    Raises ``MirrorDamaged`` and ``MirrorClosed``.
+    """
     try:
         _define(opened(snapshot), {key: table})
         cursor = snapshot.connection.execute(f"SELECT * FROM temp.{quoted(key)}")
