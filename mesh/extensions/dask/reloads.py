@@ -22,8 +22,8 @@ class Reloads:
             for member in self._archive.namelist()
             if member != "__main__.py"  # the functions of that module travel with each item
         }
-        self._specs = {name: module.__spec__ for name, module in self._loaded()}  # each load makes a new one
-        self._compared: dict[str, tuple[object, bool]] = {}  # the file's time and size, and whether it differed
+        # The last load of each module that is known to match the workers. Each load makes a new spec.
+        self._loads = {name: (module.__spec__, _time_of_autoreload(name)) for name, module in self._loaded()}
 
     def explain(self) -> str:
         """Return why the workers would run other code than the caller, with the remedy, or else ""."""
@@ -40,17 +40,18 @@ class Reloads:
         return ((name, module) for name in self._files if isinstance(module := sys.modules.get(name), ModuleType))
 
     def _is_newer(self, name: str, module: ModuleType) -> bool:
-        member, file = self._files[name]
-        status = file.stat()
-        stamp = (status.st_mtime_ns, status.st_size)
-        if name not in self._compared or self._compared[name][0] != stamp:
-            self._compared[name] = (stamp, file.read_bytes() != self._archive.read(member))
-        if not self._compared[name][1]:
-            self._specs[name] = module.__spec__
+        """This runs at each submission, so it reads the file only after a load."""
+        autoreloaded = _time_of_autoreload(name)
+        spec, earlier = self._loads.get(name, (None, None))
+        if module.__spec__ is spec and autoreloaded == earlier:
             return False
-        is_loaded = module.__spec__ is not self._specs.get(name) or _time_of_autoreload(name) == status.st_mtime
+        member, file = self._files[name]
         # ``Client.upload_file`` loads a copy, which the workers get too.
-        return is_loaded and file.samefile(getattr(module, "__file__", None) or "")
+        is_from_file = file.samefile(getattr(module, "__file__", None) or "")
+        if is_from_file and file.read_bytes() != self._archive.read(member):
+            return True
+        self._loads[name] = (module.__spec__, autoreloaded)
+        return False
 
 
 def _time_of_autoreload(name: str) -> float | None:
