@@ -11,6 +11,7 @@ import msgspec
 
 from gossamer.crdt.core.errors import ChangeTooLarge, InvalidValue
 from gossamer.crdt.core.hlc import EXPANDED_STAMP
+from gossamer.crdt.core.marks import RECORDS, TABLE_MARKS
 from gossamer.crdt.core.root_errors import TryAgain
 from gossamer.crdt.core.value import check_key
 from gossamer.crdt.declared import catalog
@@ -20,9 +21,11 @@ from gossamer.crdt.engine.transaction import Transaction
 from gossamer.crdt.export.capture import estimate_entries
 from gossamer.crdt.tables.declared_names import was_declared
 from gossamer.crdt.tables.flat import READ_TOGETHER, plain_records
+from gossamer.crdt.tables.generations import FIRST, Generation, generations_of, mark_generation, mark_updates
 from gossamer.crdt.tables.outline import FieldOutline, TypeOutline
 from gossamer.crdt.tables.outlined_model import OutlinedModel
 from gossamer.crdt.tables.reading import ABSENT, StoredRecord, ids_in
+from gossamer.crdt.tables.row_deletes import delete_rows
 from gossamer.crdt.tables.rows import Rows
 from gossamer.crdt.tables.writing import expand_plain_value
 from gossamer.crdt.types.map import MapStore
@@ -41,13 +44,18 @@ class SchemaChange(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RowChanges(msgspec.Struct, array_like=True):
-    """The rows of one table, by id. An inserted one has all ``columns``, and an updated one those that differ."""
+    """The rows of one table, by id. An inserted one has all ``columns``, and an updated one those that differ.
+
+    An id that is both deleted and inserted gets a new row. ``generations`` has those of the updated and deleted rows as
+    the transaction has seen them, except for the first generation.
+    """
 
     table: str
     columns: tuple[str, ...]
     inserted: dict[str, tuple[Any, ...]] = {}
     updated: dict[str, dict[str, Any]] = {}
     deleted: list[str] = []
+    generations: dict[str, int] = {}
 
     def __len__(self) -> int:
         return len(self.inserted) + len(self.updated) + len(self.deleted)
@@ -73,22 +81,20 @@ def write_changeset(doc: Document, changeset: Changeset) -> None:
     """
     emptied = _emptied_tables(doc, changeset)
     stamp = max(doc.hlc.weak(), MIGRATION_STAMP_MIN) if changeset.is_migration else None
+    inserted = {rows.table: rows.inserted for rows in changeset.rows}
     if sum(estimate_entries(doc, key) for key in emptied) <= DROPPED_TOGETHER_MAX:
         try:
             with Transaction(doc, stamp, doc.allows_large_changes):
                 for key in emptied:
-                    _delete_all(doc, key, ())
-                _write(doc, changeset)
+                    _delete_all(doc, key, inserted.get(key, ()))
+                _write(doc, changeset, emptied)
             return
         except ChangeTooLarge:
             if not emptied:
                 raise
-    inserted = {rows.table: rows.inserted for rows in changeset.rows}
     with doc.bulk():
         with Transaction(doc, stamp, doc.allows_large_changes):
-            for key in emptied:
-                _delete(doc, key, [*inserted.get(key, ())])
-            _write(doc, changeset)
+            _write(doc, changeset, emptied)
         with doc.deleting():
             for key in emptied:
                 _delete_all(doc, key, inserted.get(key, ()))
@@ -105,7 +111,7 @@ def _emptied_tables(doc: Document, changeset: Changeset) -> list[str]:
     return [key for key in dict.fromkeys(keys) if was_declared(doc, key)]
 
 
-def _write(doc: Document, changeset: Changeset) -> None:
+def _write(doc: Document, changeset: Changeset, emptied: list[str]) -> None:
     for change in changeset.schema:
         match change.action:
             case "create table":
@@ -120,7 +126,7 @@ def _write(doc: Document, changeset: Changeset) -> None:
     for rows in changeset.rows:
         _require_declared(doc, rows.table)
         try:
-            _write_rows(doc, rows)
+            _write_rows(doc, rows, is_emptied=rows.table in emptied)
         except InvalidValue as wrong:
             wrong.below(rows.table)
             raise
@@ -131,17 +137,64 @@ def _require_declared(doc: Document, key: str) -> None:
         raise TryAgain(f"another machine has dropped the table {key!r:.80} meanwhile")
 
 
-def _write_rows(doc: Document, rows: RowChanges) -> None:
-    if rows.deleted:
-        _delete(doc, rows.table, rows.deleted)
+def _write_rows(doc: Document, rows: RowChanges, *, is_emptied: bool) -> None:
+    key = rows.table
+    if deleted := [id for id in rows.deleted if id not in rows.inserted]:
+        reused = _reused_since(doc, rows, generations_of(doc, key, deleted))
+        _delete(doc, key, [id for id in deleted if id not in reused])
     if rows.inserted:
-        records = map(dict, map(zip, repeat(rows.columns), rows.inserted.values()))
-        _rows_of(doc, rows.table, rows.columns).put_all(dict(zip(rows.inserted, records, strict=True)))
+        _insert(doc, rows, [*rows.inserted] if is_emptied else [id for id in rows.deleted if id in rows.inserted])
     for part in _parts([*rows.updated]):
-        for id, plain in zip(part, plain_records(doc, rows.table, part), strict=True):
-            if plain is ABSENT:
-                raise TryAgain(f"another machine has deleted the row {id!r:.80} of {rows.table!r:.80} meanwhile")
-            _update(doc, rows.table, id, rows.updated[id])
+        generations = generations_of(doc, key, part)
+        reused = _reused_since(doc, rows, generations)
+        for id, plain in zip(part, plain_records(doc, key, part), strict=True):
+            if plain is ABSENT or id in reused:
+                raise TryAgain(f"another machine has deleted the row {id!r:.80} of {key!r:.80} meanwhile")
+            first = doc.upcoming
+            _update(doc, key, id, rows.updated[id])
+            if id in generations:
+                mark_updates(doc, key, id, first)
+
+
+def _reused_since(doc: Document, rows: RowChanges, generations: dict[str, Generation]) -> set[str]:
+    """Return those ids of ``generations`` under which another machine has replaced the row during the transaction."""
+    reused = set()
+    for id, generation in generations.items():
+        seen = rows.generations.get(id, FIRST)
+        merge = StoredRecord(doc, rows.table, id).merge if generation.number > seen else None
+        if merge is not None and all(live > seen for live in merge.live):
+            reused.add(id)
+    return reused
+
+
+def _insert(doc: Document, rows: RowChanges, replacing: list[str]) -> None:
+    """Write the inserted rows. Those in ``replacing`` are new even if a row has their id."""
+    generations = _make_room(doc, rows.table, replacing)
+    records = map(dict, map(zip, repeat(rows.columns), rows.inserted.values()))
+    _rows_of(doc, rows.table, rows.columns).put_all(dict(zip(rows.inserted, records, strict=True)))
+    for id, generation in generations.items():
+        mark_generation(doc, rows.table, id, generation, len(rows.columns))
+
+
+def _make_room(doc: Document, key: str, ids: list[str]) -> dict[str, int]:
+    """Delete these records. Most leave no tombstone, so that the fast path creates their successors.
+
+    Returns the next generation of those, which the caller has to mark.
+    """
+    upcoming: dict[str, int] = {}
+    for part in _parts(ids):
+        marks = doc.find((TABLE_MARKS + key, RECORDS), MapStore)
+        used = [] if marks is None else [*filter(marks.present(part).__contains__, part)]
+        generations = {id: it.number for id, it in generations_of(doc, key, used).items()}
+        step = len(used)
+        while used:
+            count = delete_rows(doc, key, used[:step], leaves_marks=False)
+            upcoming |= {id: generations.get(id, FIRST) + 1 for id in used[:count]}
+            if not count:
+                _delete(doc, key, used[:1])
+            del used[: count or 1]
+            step = 2 * count or 1  # so that unusual records are not examined again for each earlier one
+    return upcoming
 
 
 def _update(doc: Document, key: str, id: str, cells: dict[str, Any]) -> None:

@@ -12,6 +12,7 @@ import msgspec
 from gossamer.crdt.declared.catalog import read_catalog
 from gossamer.crdt.declared.derived_schema import (
     DECLARED_SQL,
+    GENERATIONS,
     LEFT_OUT,
     NOTES,
     OWN_INDEXES,
@@ -30,7 +31,7 @@ from gossamer.crdt.tables.declared_names import CATALOG, OWN_PREFIX
 from gossamer.crdt.tables.mirror_database import Connection, quoted
 from gossamer.crdt.tables.sql_functions import add_functions
 
-FORMAT = 1  # of the database. Raise it when its own tables change, or the rules by which rows follow from records
+FORMAT = 2  # of the database. Raise it when its own tables change, or the rules by which rows follow from records
 
 Step: TypeAlias = Callable[[], object] | None  # work for a thread, which does not read the document; or just a pause
 
@@ -204,5 +205,5 @@ def _indexes_in(connection: Connection) -> dict[str, str]:
 
 def _drop_table(connection: Connection, key: str) -> None:
     connection.execute(f"DROP TABLE main.{quoted(key)}")
-    for table in (NOTES, WRITTEN, TWINS, LEFT_OUT):
+    for table in (NOTES, WRITTEN, TWINS, LEFT_OUT, GENERATIONS):
         connection.execute(f"DELETE FROM {table} WHERE tbl = ?", (key,))

@@ -28,6 +28,7 @@ NOTES = f'main."{OWN_PREFIX}notes"'  # for each table, what a later process need
 WRITTEN = f'main."{OWN_PREFIX}written"'  # the ids whose rows may not match the blocks in those notes
 TWINS = f'main."{OWN_PREFIX}twins"'
 LEFT_OUT = f'main."{OWN_PREFIX}left out"'  # the records that SQLite refuses as rows
+GENERATIONS = f'main."{OWN_PREFIX}generations"'  # of the rows whose key was used again, for a commit to name
 DECLARED_SQL = f'main."{OWN_PREFIX}declared"'  # for each statement that a loose constraint has changed, the original
 OWN_TABLES = {
     STATE: "(format, tick, site)",
@@ -35,6 +36,7 @@ OWN_TABLES = {
     WRITTEN: "(tbl TEXT, ids)",
     TWINS: "(mark TEXT PRIMARY KEY, tbl TEXT, id TEXT, leader TEXT, rule TEXT, fields, value)",
     LEFT_OUT: "(tbl TEXT, id TEXT, reason, PRIMARY KEY (tbl, id))",
+    GENERATIONS: "(tbl TEXT, id TEXT, generation, PRIMARY KEY (tbl, id)) WITHOUT ROWID",
     DECLARED_SQL: "(derived TEXT PRIMARY KEY, declared)",
 }
 OWN_INDEXES = (

@@ -15,10 +15,11 @@ import msgspec
 
 from gossamer.crdt.core.blocks import Block, position_of
 from gossamer.crdt.core.paged import END
-from gossamer.crdt.declared.derived_schema import NOTES, WRITTEN, TableSchema
+from gossamer.crdt.declared.derived_schema import GENERATIONS, NOTES, WRITTEN, TableSchema
 from gossamer.crdt.declared.table_rows import TableRows
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.tables.flat import READ_TOGETHER, plain_records, stored_ids
+from gossamer.crdt.tables.generations import generations_of
 from gossamer.crdt.tables.index_backlog import Positions
 from gossamer.crdt.tables.index_notes import LOGGED_AFTER_MAX, Blocks
 from gossamer.crdt.tables.mirror_database import Connection
@@ -98,6 +99,9 @@ class DerivedTable:
         while part := [*islice(remaining, READ_TOGETHER)]:
             self._rows.write(part, plain_records(doc, self._key, part))
             self._note_ids(part)
+            if generations := generations_of(doc, self._key, part):
+                insert = f"INSERT OR REPLACE INTO {GENERATIONS} VALUES (?, ?, ?)"
+                self._connection.executemany(insert, ((self._key, id, it.number) for id, it in generations.items()))
             self.written_count += len(part)
             if self.written_count <= self._room:
                 self._written += part

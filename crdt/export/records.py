@@ -105,9 +105,13 @@ def _fields(stored: StoredRecord, store: MapStore, above: Keys) -> Content:
         if shown is None:
             continue
         field = _fields(stored, shown, path) if type(shown) is MapStore else content_of(shown, stored.doc.actors)
-        if field.kind == "register" and shown.more:
-            _, _, raw = stored.winner(shown)
-            field = Content(field.kind, raw)
+        if type(shown) is RegisterStore:
+            winner = stored.winner(path[0], shown)
+            if winner is None:
+                continue
+            if field.kind == "register":
+                _, _, raw = winner
+                field = Content(field.kind, raw)
         field = Content(field.kind, stored.without_remnants(shown, path, field.value))
         if type(shown) is RegisterStore and stored.has_whole_items(path) and has_items(shown.value(stored.doc.actors)):
             field = Content(DEFAULT, field.value)  # as an ordinary write, it would show what its items lack as empty
@@ -144,11 +148,12 @@ def write_record(doc: DocumentWriter, key: str, id: str, wanted: ExportedRecord)
 def _write(doc: DocumentWriter, key: str, id: str, current: ExportedRecord, wanted: ExportedRecord) -> None:
     table = Map(doc, (key,))
     if current.marks.state == wanted.marks.state and not current.is_absent:
+        first = doc.upcoming
         finish(write_key(table, id, wanted.content))
         _mark_changed(doc, key, id, current, wanted)
         _mark_parts(doc, key, id, current.marks, wanted.marks)
         _mark_items(doc, key, id, current.marks, wanted.marks)
-        mark_edit(StoredRecord(doc, key, id))
+        mark_edit(StoredRecord(doc, key, id), first)
         edited = read_record(doc, key, id)
         if edited.marks == wanted.marks and fingerprint(edited.content) == fingerprint(wanted.content):
             return

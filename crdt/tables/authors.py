@@ -65,8 +65,8 @@ def _latest_write(stored: StoredRecord, field: str) -> Written | None:
     if field not in stored.value:
         return None
     if type(store) is RegisterStore:
-        return _winner(stored, store)
-    edited = _winner(stored, doc.find((TABLE_MARKS + key, CHANGED, id, field), RegisterStore))
+        return _winner(stored, field, store)
+    edited = _winner(stored, field, doc.find((TABLE_MARKS + key, CHANGED, id, field), RegisterStore))
     if not stored.creations:
         return edited
     created = stored.creations[0]
@@ -78,8 +78,8 @@ def _latest_write(stored: StoredRecord, field: str) -> Written | None:
     return created if _is_as_created(store, created_dot) else None
 
 
-def _winner(stored: StoredRecord, store: RegisterStore | None) -> Written | None:
-    return None if store is None or store.last is None else stored.winner(store)
+def _winner(stored: StoredRecord, field: str, store: RegisterStore | None) -> Written | None:
+    return None if store is None or store.last is None else stored.winner(field, store)
 
 
 def _is_as_created(store: Any, created: Dot) -> bool:

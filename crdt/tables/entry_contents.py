@@ -14,12 +14,13 @@ from gossamer.crdt.core.actors import ActorTable
 from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from gossamer.crdt.core.hlc import WEAK_STAMPS
 from gossamer.crdt.core.removal import latest
-from gossamer.crdt.core.rows import PACKED_NONE, is_row, row_writers, single_author
+from gossamer.crdt.core.rows import PACKED_NONE, decode_row, is_row, row_writers, single_author
 from gossamer.crdt.core.value import unpack
 from gossamer.crdt.defaults.marks import Keys
 from gossamer.crdt.engine.entry_undo import Entry
 from gossamer.crdt.sequence.nested import ListStore
 from gossamer.crdt.tables.entry_values import UNREADABLE, Unusual
+from gossamer.crdt.tables.generations import GENERATION
 from gossamer.crdt.tables.item_marks import ITEMS
 from gossamer.crdt.tables.reading import NEEDS_CREATION
 from gossamer.crdt.types.add_wins_set import SetStore
@@ -64,18 +65,20 @@ def record_contents(table: MapStore, id: str) -> Contents | None:
     """Examine the fields of a record. One must be an ordinary register, or it might not count as a record."""
     body = _body_of(table, id)
     if body is not None and is_row(body):
-        seqs, lists = row_writers(body)
-        insertions = [Insertion((field,), "list", actor, seq, length) for field, actor, seq, length in lists]
-        return Contents(body, seqs, insertions)
+        return _of_row(body)
     kinds, contents = _of_map(table, id, body)
     return contents if RegisterStore.kind in kinds.values() else None
 
 
-def item_marks_contents(parts: MapStore, id: str) -> Contents | None:
-    """Examine the entry of a record in the section ``parts``. It must have the marks of items, and no others."""
-    kinds, contents = _of_map(parts, id, _body_of(parts, id))
-    has_only_those = kinds == {ITEMS: MapStore.kind} and contents and contents.seqs and not contents.insertions
-    return contents if has_only_those else None
+def parts_contents(parts: MapStore, id: str) -> Contents | None:
+    """Examine the entry of a record in the section ``parts``. It must have only marks of items, or of generations."""
+    body = _body_of(parts, id)
+    if body is not None and is_row(body) and GENERATION in decode_row(body).values:
+        row = _of_row(body)
+        return None if row.insertions else row
+    kinds, contents = _of_map(parts, id, body)
+    has_only_those = kinds == {ITEMS: MapStore.kind} or GENERATION in kinds
+    return contents if has_only_those and contents and contents.seqs and not contents.insertions else None
 
 
 def edit_mark_contents(changed: MapStore, id: str) -> Contents | None:
@@ -87,6 +90,11 @@ def edit_mark_contents(changed: MapStore, id: str) -> Contents | None:
 def _body_of(store: MapStore, id: str) -> bytes | None:
     paged = store.paged
     return None if paged is None else paged.encoded(id)
+
+
+def _of_row(body: bytes) -> Contents:
+    seqs, lists = row_writers(body)
+    return Contents(body, seqs, [Insertion((field,), "list", actor, seq, size) for field, actor, seq, size in lists])
 
 
 def _of_map(store: MapStore, id: str, body: bytes | None) -> tuple[dict[str, str], Contents | None]:

@@ -33,6 +33,7 @@ from gossamer.crdt.engine.creations import NO_PARTS, RECORDS_MAX, Creations, Pac
 from gossamer.crdt.engine.paging import page_if_large
 from gossamer.crdt.engine.writer import NAMES_UNCHECKED, DocumentWriter
 from gossamer.crdt.tables.entry_values import has_only_item_marks, nested_fields
+from gossamer.crdt.tables.generations import generations_of
 from gossamer.crdt.tables.reading import (
     ABSENT,
     SHAPES_CACHED,
@@ -92,11 +93,13 @@ def plain_records(doc: DocumentWriter, key: str, ids: Sequence[str]) -> list[Val
     unusual = dict(zip(others, single_values(marks.all_encoded(others)), strict=True))
     deleted = [id for id, mark in unusual.items() if mark == PACKED_NONE]
     gone = {*deleted} - table.present(deleted)  # the others have remnants, or a value that a plain map has written
+    widths = {id: it.width for id, it in generations_of(doc, key, [*filter(edited.__contains__, ids)]).items()}
     plains = []
     for id, fields, body, mark in zip(ids, values, bodies, map(unusual.get, ids, repeat(NO_PARTS)), strict=False):
         if body is None and mark != PACKED_NONE:
             fields = _registers(table.get(id))  # an edit has made objects of it
-        whole = None if id in edited else _whole(doc, key, fields, body, mark)
+        is_usual = id not in edited or (fields and len(fields) == widths.get(id))
+        whole = _whole(doc, key, fields, body, mark) if is_usual else None
         plains.append(whole or (ABSENT if id in gone else plain_record(doc, key, id)))
     return plains
 

@@ -18,7 +18,7 @@ registers in a hidden map:
   are remnants. It is False in a record that was expanded from a plain value, or restored, without a creation.
 - ``options/trash`` exists once the table was opened with a trash. Deletes then keep the fields by default.
 
-``declared_merges`` has the exceptions for the rows of SQL.
+``declared_merges`` has the exceptions for the rows of SQL, and ``generations`` their further marks.
 
 An edit that is concurrent with a delete leaves remnants in the map, which the marks hide. A record without marks is a
 default, or was written through a plain map.
@@ -44,8 +44,9 @@ from gossamer.crdt.defaults.copies import copies_at, excess
 from gossamer.crdt.defaults.marks import Keys, group_of, shown_at
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.sequence.nested import REVIVED, ListStore
-from gossamer.crdt.tables.declared_merges import outlasts_a_delete, winning_cell
+from gossamer.crdt.tables.declared_merges import RowMerge
 from gossamer.crdt.tables.declared_names import was_declared
+from gossamer.crdt.tables.generations import GENERATION, GenerationMarks
 from gossamer.crdt.tables.item_marks import ItemMarks, lists_in
 from gossamer.crdt.tables.repeats import repeats_in, shortest_assigned
 from gossamer.crdt.types.counter import CounterStore
@@ -115,6 +116,7 @@ class StoredRecord:
         "doc",
         "item_names",
         "lists_with_repeats",
+        "merge",
         "parts",
         "path",
         "store",
@@ -131,6 +133,7 @@ class StoredRecord:
         self.lists_with_repeats: set[Keys] = set()
         self.created_with: frozenset[Keys] | None = None  # the first parts, if a table has created the record
         self.creations: list[Written] = []  # the concurrent ones, the latest first
+        self.merge: RowMerge | None = None  # for a row of SQL whose key was used more than once
         # By part, the concurrent creations that have lost: the dot of the last operation of each, and its ``amount``.
         self._replaced: dict[Keys, dict[Dot, int]] = {}
         table = doc.find((key,), MapStore)
@@ -152,21 +155,23 @@ class StoredRecord:
         """Fill ``parts``. Returns False if the record was deleted."""
         records = marks.child(RECORDS, MapStore)
         mark = None if records is None else records.child(id, RegisterStore)
-        if mark is not None and mark.last is not None:
-            writes = reversed(mark.ordered(self.doc.actors)) if mark.more else mark.writes
-            self.creations = [(dot, stamp, raw) for dot, stamp, raw in writes if raw != _DELETED]
-            is_contested = 0 < len(self.creations) < len(mark.writes)
-            if is_contested and was_declared(self.doc, self.path[0]) and not outlasts_a_delete(self.creations):
-                self.creations = []
-            if not self.creations and not reads_trash:
-                return False
         section = marks.child(PARTS, MapStore)
         edits = None if section is None else section.child(id, MapStore)
+        generation = None if edits is None else edits.child(GENERATION, RegisterStore)
+        if mark is not None and mark.last is not None:
+            writes = mark.ordered(self.doc.actors)[::-1] if mark.more else mark.writes
+            if (mark.more or generation is not None) and was_declared(self.doc, self.path[0]):
+                self.merge = RowMerge(writes, GenerationMarks(edits))
+                self.creations = self.merge.creations
+            else:
+                self.creations = [(dot, stamp, raw) for dot, stamp, raw in writes if raw != _DELETED]
+            if not self.creations and not reads_trash:
+                return False
         trash_mark = None if edits is None else edits.child(TRASH, RegisterStore)
         if trash_mark is not None:
             self._add_trashed_creations(trash_mark)
         self._read_creations(was_trashed=trash_mark is not None)
-        for mark in () if edits is None else edits.stores():
+        for mark in () if edits is None or generation is not None else edits.stores():  # a row of SQL has no parts
             if type(mark) is RegisterStore and mark.is_live() and mark is not trash_mark:
                 with suppress(msgspec.DecodeError):
                     parts = [_decode_part(raw) for raw in mark.ranked(self.doc.actors)]
@@ -219,8 +224,9 @@ class StoredRecord:
 
     def _fields(self, store: MapStore, above: Keys) -> dict[str, Value]:
         fields = {}
+        is_usual = self.merge is None
         for key, slot in sorted(store.children.items()):
-            if type(slot) is RegisterStore and slot.last and not slot.more:  # the usual case, which has to be fast
+            if is_usual and type(slot) is RegisterStore and slot.last and not slot.more:  # this has to be fast
                 _, stamp, raw = slot.last
                 if stamp not in WEAK_STAMPS:
                     fields[key] = unpack(raw)
@@ -229,9 +235,10 @@ class StoredRecord:
             shown = self.shown(store, path)
             if type(shown) is MapStore:
                 fields[key] = self._fields(shown, path)
-            elif type(shown) is RegisterStore and self._is_inserted_twice:
-                _, _, raw = self.winner(shown)
-                fields[key] = unpack(raw)
+            elif type(shown) is RegisterStore and not is_usual:
+                if (winner := self.winner(path[0], shown)) is not None:
+                    _, _, raw = winner
+                    fields[key] = unpack(raw)
             elif shown is not None:
                 fields[key] = self.without_remnants(shown, path, shown.value(self.doc.actors))
                 if type(shown) is ListStore and shown.objects is not None:
@@ -243,14 +250,10 @@ class StoredRecord:
                         ItemMarks(self.doc, *self.path).complete_whole(inner, items)
         return fields
 
-    @property
-    def _is_inserted_twice(self) -> bool:
-        return len(self.creations) > 1 and was_declared(self.doc, self.path[0])
-
-    def winner(self, store: RegisterStore) -> Written:
-        """Return the write that counts in a register of this record, which must have one."""
-        writes = store.ordered(self.doc.actors)
-        return winning_cell(writes, self.creations) if self._is_inserted_twice else writes[-1]
+    def winner(self, field: str, store: RegisterStore) -> Written | None:
+        """Return the write that counts in a live register of ``field``, or None if all are of a deleted row."""
+        writes = store.ordered(self.doc.actors) if store.more else store.writes
+        return writes[-1] if self.merge is None else self.merge.winner(field, writes)
 
     def has_whole_items(self, path: Keys) -> bool:
         """Whether ``path`` is in one value that was written with its empty fields, as by ``defaults`` and ``fill``."""

@@ -21,11 +21,12 @@ from gossamer.crdt.tables.entry_contents import (
     Contents,
     Insertion,
     edit_mark_contents,
-    item_marks_contents,
     mark_contents,
+    parts_contents,
     record_contents,
 )
 from gossamer.crdt.tables.flat import first_absent, may_bypass, other_marks
+from gossamer.crdt.tables.generations import generations_of, mark_generation
 from gossamer.crdt.types.map import Delete, MapStore
 from gossamer.crdt.types.register import RegisterStore, Write
 from gossamer.crdt.types.text import PurgeText
@@ -39,7 +40,7 @@ UTF8_BYTES = 4  # at most, for a code point
 
 _PURGES: dict[str, type[Purge]] = {"list": PurgeValues, "text": PurgeText}
 # The sections in which only some records have an entry, in the order in which ``writing`` deletes those.
-_OPTIONAL = {PARTS: item_marks_contents, CHANGED: edit_mark_contents}
+_OPTIONAL = {PARTS: parts_contents, CHANGED: edit_mark_contents}
 
 
 class _Maps(NamedTuple):
@@ -93,6 +94,7 @@ def _delete(
 ) -> None:
     transaction = doc._transaction
     assert transaction is not None
+    generations = generations_of(doc, key, ids) if leaves_marks else {}
     first, stamp = doc.begin_change(key, ids)
     ops: list[Any] = []
     table, marks, optional = maps
@@ -116,6 +118,8 @@ def _delete(
     for section, store in optional.items():
         former.append((store, [it.optional[section].entry if section in it.optional else None for it in records]))
     transaction.note_entries(key, ids, ops, former)
+    for id, generation in generations.items():
+        mark_generation(doc, key, id, generation.number)
 
 
 def _replace(store: MapStore, id: str, entry: Any) -> None:
@@ -172,7 +176,7 @@ def _deletable(doc: DocumentWriter, key: str, ids: list[str], maps: _Maps) -> It
                 if contents is None:
                     return
                 entries[section] = contents
-                size += op_bytes + AUTHOR_BYTES * len(contents.seqs)
+                size += 2 * op_bytes + AUTHOR_BYTES * len(contents.seqs)  # a generation is written again
         if size > DELETED_BYTES_MAX:
             return
         yield _Record(fields, mark, entries)

@@ -23,6 +23,7 @@ from gossamer.crdt.defaults.marks import Keys, group_of, mark_of, shown_at
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.sequence.nested import ListStore
 from gossamer.crdt.tables.edits import EditOrigin, ListAsRead, edit_list, edit_object, is_equal, is_same
+from gossamer.crdt.tables.generations import mark_generation, mark_updates, upcoming_generation
 from gossamer.crdt.tables.item_marks import LACKS, Fields, ItemMarks, split_lacking, value_at, without_lacking
 from gossamer.crdt.tables.purging import purge_fields
 from gossamer.crdt.tables.reading import ABSENT, NEEDS_CREATION, StoredRecord
@@ -46,11 +47,13 @@ def delete_record(doc: DocumentWriter, key: str, id: str) -> None:
         assign(doc, (TABLE_MARKS + key, RECORDS, id), None)
 
 
-def remove_remnants(doc: DocumentWriter, key: str, id: str, *, is_replaced: bool = False) -> None:
+def remove_remnants(doc: DocumentWriter, key: str, id: str, *, is_replaced: bool = False, width: int = 0) -> None:
     """Delete the record's fields, and the marks of its edits and expansions. The caller writes ``records/ID``.
 
     ``is_replaced``: the caller creates the record anew. Concurrent edits are then visible, so they keep their places.
+    ``width`` is the number of its fields then, which lets a row of SQL be read quickly (``generations``).
     """
+    generation = upcoming_generation(doc, key, id, is_created=is_replaced)
     if is_replaced:
         delete(doc, (key, id))
     else:
@@ -59,14 +62,17 @@ def remove_remnants(doc: DocumentWriter, key: str, id: str, *, is_replaced: bool
     delete(doc, (TABLE_MARKS + key, CHANGED, id))
     for section in ("copies", "removed", "carried"):
         delete(doc, (*group_of((key, id)), section))
+    mark_generation(doc, key, id, generation, width)
 
 
-def mark_edit(stored: StoredRecord) -> None:
-    """Note that the writes of this change are no record without its creation, which ``expire`` may be removing.
+def mark_edit(stored: StoredRecord, first: int) -> None:
+    """Note that the writes from the sequence number ``first`` on are no record without its creation.
 
-    Each edit repeats this, since ``expire`` also removes the marks of the edits that it has seen.
+    ``expire`` may be removing that. Each edit repeats this, since it also removes the marks of those that it has seen.
     """
     key, id = stored.path
+    if stored.merge is not None:
+        mark_updates(stored.doc, key, id, first)
     has_fields = stored.store is None or type(stored.store) is MapStore  # else see ``expand_plain_value``
     # A replica of 0.8 would show the remnants, and an assignment there would only edit them.
     if stored.creations and has_fields and not stored.doc.has_older_replicas():
@@ -132,7 +138,7 @@ class RecordWriter:
         key, id = self._stored.path
         self._stored.parts.clear()
         with self._together():
-            remove_remnants(self._doc, key, id, is_replaced=True)
+            remove_remnants(self._doc, key, id, is_replaced=True, width=len(value))
             self._edit_map((), self._shape, {}, value, {})
             self._keep_if_empty(value)
             parts = [created_part(self._doc, (key, id), path, kind) for path, kind in self._marked.items()]
@@ -168,7 +174,7 @@ class RecordWriter:
                 if self._shape.at(field).kind_for(new[field]) != "register":
                     assign(self._doc, (TABLE_MARKS + key, CHANGED, id, field), changed_mark(field, lengths))
             if self._doc.upcoming != first:
-                mark_edit(self._stored)
+                mark_edit(self._stored, first)
 
     def _remove_repeats(self, fields: list[str]) -> None:
         """Remove the hidden repeats from all lists in these fields, since their new marks would show them again."""
@@ -198,8 +204,9 @@ class RecordWriter:
             return False
         try:
             with self._together():
+                first = self._doc.upcoming
                 assign(self._doc, (*self._stored.path, field), new[field])
-                mark_edit(self._stored)
+                mark_edit(self._stored, first)
         except InvalidValue as wrong:
             wrong.below(field)
             raise
@@ -388,10 +395,11 @@ def write_lacking(stored: StoredRecord, shape: Shape, value: dict[str, Value]) -
     for is_register in (True, False):
         entries = [(path, entry) for path, field, entry in lacking if (field.kind == "register") == is_register]
         with doc.weakly(weak_stamp(doc, is_register)):
+            first = doc.upcoming
             for path, entry in entries:
                 assign(doc, as_wire(path), entry)
             if entries:
-                mark_edit(stored)
+                mark_edit(stored, first)
 
 
 def weak_stamp(doc: DocumentWriter, is_register: bool) -> int:

@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterator
-from typing import Any
+from functools import partial
+from types import SimpleNamespace
+from typing import Any, NamedTuple
 
 import msgspec
 
 from gossamer.crdt.core.errors import ChangeTooLarge
 from gossamer.crdt.declared.changeset import Changeset, RowChanges, SchemaChange
+from gossamer.crdt.declared.derived_schema import GENERATIONS
 from gossamer.crdt.declared.layout import Key, TableLayout, layout_of
 from gossamer.crdt.engine.change import LARGE_CHANGE_BYTES_MAX
 from gossamer.crdt.tables.declared_names import OWN_PREFIX
@@ -24,8 +27,17 @@ FETCHED_TOGETHER = 64  # rows between two checks of their size
 START = quoted(f"{OWN_PREFIX}start")  # the savepoint before a transaction's first statement
 _KEYS = quoted(f"{OWN_PREFIX}changed keys")
 _SCHEMA_CHANGES = quoted(f"{OWN_PREFIX}schema changes")
+_STATEMENT = "gossamer_statement"  # a function that returns the number of the running statement
 
 _encode = msgspec.msgpack.Encoder().encode
+
+
+class _Existing(NamedTuple):
+    """A key that may have had a row before the transaction. Its ``cells`` are None if it has none now."""
+
+    key: Key
+    cells: Any
+    is_reused: bool  # another row has taken the place of that one
 
 
 class Capture:
@@ -33,6 +45,9 @@ class Capture:
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
+        self._statement = SimpleNamespace(number=0)
+        # It runs no Python code, in which SQLite would turn Ctrl-C into an error of its own.
+        connection.create_function(_STATEMENT, 0, partial(getattr, self._statement, "number"))
         clear_temporary(connection)
         connection.execute("BEGIN")
         try:
@@ -48,20 +63,27 @@ class Capture:
         run = self.connection.execute
         width = max((len(layout.key) for layout in self._layouts), default=1)
         parts = ", ".join(f"k{at}" for at in range(width))
-        # Only the first note of a key stays. It tells whether the row is new.
-        run(f"CREATE TEMP TABLE {_KEYS} (number, is_new, {parts}, UNIQUE (number, {parts}))")
+        # The first note of a key tells whether the row is new.
+        run(f"CREATE TEMP TABLE {_KEYS} (number, is_new, is_reused, deleted_by, {parts}, UNIQUE (number, {parts}))")
         run(f"CREATE TEMP TABLE {_SCHEMA_CHANGES} (position PRIMARY KEY, action, tbl, text) WITHOUT ROWID")
         for number, layout in enumerate(self._layouts):
-            notes = {}
-            for row, is_new in (("OLD", 0), ("NEW", 1)):
-                key = [f"{row}.{quoted(name)}" for name in layout.key] + ["0"] * (width - len(layout.key))
-                notes[row] = (
-                    f"INSERT INTO {_KEYS} VALUES ({number}, {is_new}, {', '.join(key)}) ON CONFLICT DO NOTHING;"
-                )
-            bodies = {"INSERT": notes["NEW"], "UPDATE": notes["OLD"] + notes["NEW"], "DELETE": notes["OLD"]}
+            padding = ["0"] * (width - len(layout.key))
+            old, new = (", ".join([f"{row}.{quoted(it)}" for it in layout.key] + padding) for row in ("OLD", "NEW"))
+            note = f"INSERT INTO {_KEYS} VALUES ({number}"
+            if_noted = f"ON CONFLICT (number, {parts}) DO"
+            reuse = f"{note}, 1, 0, NULL, {new}) {if_noted} UPDATE SET is_reused = 1"
+            bodies = {
+                # REPLACE deletes and inserts in one statement. Programs use it as an upsert, so the row stays the same.
+                "INSERT": f"{reuse} WHERE deleted_by IS NOT {_STATEMENT}();",
+                "UPDATE": f"{note}, 0, 0, NULL, {old}) {if_noted} NOTHING; {reuse} WHERE ({old}) IS NOT ({new});",
+                "DELETE": f"{note}, 0, 0, {_STATEMENT}(), {old}) {if_noted} UPDATE SET deleted_by = {_STATEMENT}();",
+            }
             for event, body in bodies.items():
                 name = quoted(f"{OWN_PREFIX}{number}:{event}")
                 run(f"CREATE TEMP TRIGGER {name} AFTER {event} ON main.{quoted(layout.name)} BEGIN {body} END")
+
+    def begin_statement(self) -> None:
+        self._statement.number += 1
 
     def note_schema_change(self, change: SchemaChange) -> None:
         insert = f"INSERT INTO {_SCHEMA_CHANGES} SELECT count(*), ?, ?, ? FROM {_SCHEMA_CHANGES}"
@@ -113,15 +135,15 @@ class _Reader:
             changes.inserted.update(inserted)
         return changes
 
-    def noted_rows(self, layout: TableLayout, number: int) -> tuple[RowChanges, list[tuple[Key, Any]]]:
-        """Return the new rows, and the key and the present cells of each other one. A deleted row has None."""
+    def noted_rows(self, layout: TableLayout, number: int) -> tuple[RowChanges, list[_Existing]]:
+        """Return the new rows, and all others."""
         changes = RowChanges(layout.name, tuple(layout.names))
         width = len(layout.key)
         keys = ", ".join(f"k{at}" for at in range(width))
         match = " AND ".join(f"t.{quoted(name)} IS noted.k{at}" for at, name in enumerate(layout.key))
         exists = f"t.{quoted(layout.rowid or layout.key[0])} NOTNULL"
         cursor = self._run(
-            f"SELECT noted.is_new, {exists}, {keys}, {_selected(layout.names)} "
+            f"SELECT noted.is_new, noted.is_reused, {exists}, {keys}, {_selected(layout.names)} "
             f"FROM {_KEYS} AS noted NOT INDEXED LEFT JOIN main.{quoted(layout.name)} AS t ON {match} "
             f"WHERE noted.number = {number}"
         )
@@ -129,22 +151,25 @@ class _Reader:
         for rows in _batches(cursor):
             inserted = {}
             for row in rows:
-                key, cells = row[2 : 2 + width], row[2 + width :] if row[1] else None
-                if cells is not None and (row[0] or None in key):
+                is_new, is_reused, is_present = row[:3]
+                key, cells = row[3 : 3 + width], row[3 + width :] if is_present else None
+                if cells is not None and (is_new or None in key):
                     inserted[_id_of(layout, key)] = cells
                 else:
-                    existing.append((key, cells))
+                    existing.append(_Existing(key, cells, is_reused))
             self._add_size(len(rows), inserted)
             changes.inserted.update(inserted)
         return changes, existing
 
-    def compare(
-        self, changes: RowChanges, existing: list[tuple[Key, Any]], former: TableLayout, layout: TableLayout
-    ) -> None:
-        """Add the differences from the rows that the database has now, whose layout is ``former``."""
+    def compare(self, changes: RowChanges, existing: list[_Existing], former: TableLayout, layout: TableLayout) -> None:
+        """Add the differences from the rows that the database has now, whose layout is ``former``.
+
+        A row that was deleted and inserted as it was has not changed.
+        """
         select = f"SELECT {_selected(former.names)} FROM main.{quoted(former.name)} AS t WHERE {former.key_match}"
         added = tuple(column.default for column in layout.columns[len(former.columns) :])
-        for key, cells in existing:
+        replacing = {}
+        for key, cells, is_reused in existing:
             before = self._run(select, key).fetchone()
             if before is None and cells is not None:
                 changes.inserted[layout.id_of(key)] = cells
@@ -152,9 +177,23 @@ class _Reader:
                 changes.deleted.append(layout.id_of(key))
             elif before is not None:
                 triples = zip(changes.columns, before + added, cells, strict=True)
-                if differing := {name: new for name, old, new in triples if not is_same(old, new)}:
+                differing = {name: new for name, old, new in triples if not is_same(old, new)}
+                if differing and is_reused:
+                    changes.deleted.append(layout.id_of(key))
+                    replacing[layout.id_of(key)] = cells
+                elif differing:
                     changes.updated[layout.id_of(key)] = differing
-        self._add_size(0, changes.updated)
+        changes.inserted.update(replacing)
+        self._add_size(0, (changes.updated, replacing))
+        self._add_generations(changes)
+
+    def _add_generations(self, changes: RowChanges) -> None:
+        select = f"SELECT +generation FROM {GENERATIONS} WHERE tbl = ?"
+        if not self._run(f"{select} LIMIT 1", (changes.table,)).fetchall():
+            return
+        for id in (*changes.updated, *changes.deleted):
+            for (generation,) in self._run(f"{select} AND id = ?", (changes.table, id)).fetchall():
+                changes.generations[id] = generation
 
     def _add_size(self, count: int, values: object) -> None:
         self._count += count

@@ -243,7 +243,7 @@ class Session:
                 raise _DoesNotCompile(error) from None
             return Result()
         connection = self.transaction.connection
-        text = self.transaction.rewritten(statement.sql)
+        text = self.transaction.begin_write(statement.sql)
         try:
             return self._counted(self._run(connection, text, call))
         except sqlite3.OperationalError as error:

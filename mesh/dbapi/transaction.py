@@ -173,8 +173,10 @@ class Transaction:
         found = find(self.connection, "table", statement.name) if statement.kind == "add column" else None
         return set() if found is None else {*layout_of(self.connection, found[0]).names}
 
-    def rewritten(self, sql: str) -> str:
-        """Return the text to run for a write."""
+    def begin_write(self, sql: str) -> str:
+        """Return the text to run for this write, which is the next statement."""
+        assert self._capture is not None
+        self._capture.begin_statement()
         text = self._rewritten.get(sql)
         if text is None:
             text = self._rewritten[sql] = self._rewrite(sql)

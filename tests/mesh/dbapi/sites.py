@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from itertools import count
 
 from gossamer import Client, dbapi
+from gossamer.crdt.tables.generations import generations_of
 from tests.mesh.cli.nodes import until
 from tests.mesh.cli.test_up import gossamer, process
 from tests.test_docs import environment
@@ -89,6 +90,11 @@ def settle(*sites):
 def meet(*sites):
     with together(*sites):
         pass
+
+
+def seen_generations(doc, ids):
+    """What a connection sends with its changes of these rows of the table "t"."""
+    return {id: generation.number for id, generation in generations_of(doc, "t", ids).items()}
 
 
 def rows(db, statement, *parameters):

@@ -12,7 +12,7 @@ from gossamer.crdt import Document
 from gossamer.crdt.declared.changeset import Changeset, RowChanges, SchemaChange, write_changeset
 from gossamer.crdt.tables.flat import plain_records
 from gossamer.crdt.tables.reading import ABSENT
-from tests.mesh.dbapi.sites import meet, rows, settle, together
+from tests.mesh.dbapi.sites import meet, rows, seen_generations, settle, together
 
 USERS = "CREATE TABLE IF NOT EXISTS user (id INTEGER PRIMARY KEY, password, token)"
 SEED = "INTO user VALUES (1, 'changeme', random()), (2, 'demo', random())"
@@ -123,6 +123,10 @@ class Replica:
             self.columns = ("id", "c0")
             inserted = {str(id): (id, next(values)) for id in range(size)}
             self.commit([SchemaChange("create table", "t", sql)], inserted=inserted)
+        elif step == 2:
+            inserted = {str(id): (id, *(next(values) for _ in self.columns[1:])) for id in range(size)}
+            index = SchemaChange("extend", "t", "CREATE INDEX by_c0 ON t (c0)")
+            self.commit([index], deleted=self.ids(), inserted=inserted)
         else:
             sql = f"ALTER TABLE t ADD COLUMN c{step}"
             self.columns += (f"c{step}",)
@@ -130,10 +134,11 @@ class Replica:
             self.commit([SchemaChange("extend", "t", sql)], updated=updated)
 
     def ids(self):
-        return [str(id) for (id,) in self.plain.execute("SELECT id FROM t")]
+        has_table = rows(self.plain, "SELECT 1 FROM sqlite_master")
+        return [str(id) for (id,) in self.plain.execute("SELECT id FROM t")] if has_table else []
 
     def commit(self, schema, **changes):
-        changed = RowChanges("t", self.columns, **changes)
+        changed = RowChanges("t", self.columns, **changes, generations=seen_generations(self.doc, self.ids()))
         write_changeset(self.doc, Changeset(schema, [changed] if changed else [], is_migration=bool(schema)))
         for change in schema:
             self.plain.execute(change.text)
