@@ -17,6 +17,7 @@ from gossamer.crdt.declared.syntax import folded, name_of, parse
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.tables.declared_names import CATALOG, OWN_PREFIX, has_declarations
 from gossamer.crdt.tables.flat import plain_record
+from gossamer.crdt.tables.generations import mark_updates
 from gossamer.crdt.tables.outline import FieldOutline, Outline, ShapeOutline, TypeOutline
 from gossamer.crdt.tables.outlined_model import OutlinedModel, outlined_model
 from gossamer.crdt.tables.reading import ABSENT, StoredRecord, ids_in
@@ -95,7 +96,9 @@ def add_statement(doc: DocumentWriter, key: str, sql: str) -> None:
         shape.entries = REGISTER
         RecordWriter(stored, shape).create({key_for(sql): value})
     else:
+        first = doc.upcoming
         assign(doc, (CATALOG, key, key_for(sql)), value)
+        mark_updates(doc, CATALOG, key, first)
 
 
 def remove_index(doc: DocumentWriter, key: str, name: str) -> None:

@@ -11,15 +11,16 @@ import msgspec
 
 from gossamer.crdt.core.errors import ChangeTooLarge, InvalidValue
 from gossamer.crdt.core.hlc import EXPANDED_STAMP
-from gossamer.crdt.core.marks import RECORDS, TABLE_MARKS
+from gossamer.crdt.core.marks import PARTS, RECORDS, TABLE_MARKS
 from gossamer.crdt.core.root_errors import TryAgain
-from gossamer.crdt.core.value import check_key
+from gossamer.crdt.core.value import Value, check_key
 from gossamer.crdt.declared import catalog
 from gossamer.crdt.declared.declaration import DECLARATIONS_CACHED
 from gossamer.crdt.document import Document
 from gossamer.crdt.engine.transaction import Transaction
 from gossamer.crdt.export.capture import estimate_entries
 from gossamer.crdt.tables.declared_names import was_declared
+from gossamer.crdt.tables.edits import is_same
 from gossamer.crdt.tables.flat import READ_TOGETHER, plain_records
 from gossamer.crdt.tables.generations import FIRST, Generation, generations_of, mark_generation, mark_updates
 from gossamer.crdt.tables.outline import FieldOutline, TypeOutline
@@ -27,8 +28,8 @@ from gossamer.crdt.tables.outlined_model import OutlinedModel
 from gossamer.crdt.tables.reading import ABSENT, StoredRecord, ids_in
 from gossamer.crdt.tables.row_deletes import delete_rows
 from gossamer.crdt.tables.rows import Rows
-from gossamer.crdt.tables.writing import expand_plain_value
-from gossamer.crdt.types.map import MapStore
+from gossamer.crdt.tables.writing import expand_plain_value, remove_remnants
+from gossamer.crdt.types.map import MapStore, delete
 from gossamer.crdt.types.register import assign
 
 DROPPED_TOGETHER_MAX = 250_000  # rows of dropped tables that the change itself deletes; they need about 25 MB of it
@@ -126,7 +127,7 @@ def _write(doc: Document, changeset: Changeset, emptied: list[str]) -> None:
     for rows in changeset.rows:
         _require_declared(doc, rows.table)
         try:
-            _write_rows(doc, rows, is_emptied=rows.table in emptied)
+            _write_rows(doc, rows, is_emptied=rows.table in emptied, is_migration=changeset.is_migration)
         except InvalidValue as wrong:
             wrong.below(rows.table)
             raise
@@ -137,13 +138,14 @@ def _require_declared(doc: Document, key: str) -> None:
         raise TryAgain(f"another machine has dropped the table {key!r:.80} meanwhile")
 
 
-def _write_rows(doc: Document, rows: RowChanges, *, is_emptied: bool) -> None:
+def _write_rows(doc: Document, rows: RowChanges, *, is_emptied: bool, is_migration: bool) -> None:
     key = rows.table
     if deleted := [id for id in rows.deleted if id not in rows.inserted]:
         reused = _reused_since(doc, rows, generations_of(doc, key, deleted))
         _delete(doc, key, [id for id in deleted if id not in reused])
     if rows.inserted:
-        _insert(doc, rows, [*rows.inserted] if is_emptied else [id for id in rows.deleted if id in rows.inserted])
+        replacing = [*rows.inserted] if is_emptied else [id for id in rows.deleted if id in rows.inserted]
+        _insert(doc, rows, replacing, is_migration=is_migration)
     for part in _parts([*rows.updated]):
         generations = generations_of(doc, key, part)
         reused = _reused_since(doc, rows, generations)
@@ -167,34 +169,42 @@ def _reused_since(doc: Document, rows: RowChanges, generations: dict[str, Genera
     return reused
 
 
-def _insert(doc: Document, rows: RowChanges, replacing: list[str]) -> None:
+def _insert(doc: Document, rows: RowChanges, replacing: list[str], *, is_migration: bool) -> None:
     """Write the inserted rows. Those in ``replacing`` are new even if a row has their id."""
-    generations = _make_room(doc, rows.table, replacing)
-    records = map(dict, map(zip, repeat(rows.columns), rows.inserted.values()))
-    _rows_of(doc, rows.table, rows.columns).put_all(dict(zip(rows.inserted, records, strict=True)))
-    for id, generation in generations.items():
-        mark_generation(doc, rows.table, id, generation, len(rows.columns))
+    key = rows.table
+    records = dict(zip(rows.inserted, map(dict, map(zip, repeat(rows.columns), rows.inserted.values())), strict=True))
+    upcoming = {}
+    for part in _parts(replacing):
+        existing = {
+            id: plain for id, plain in zip(part, plain_records(doc, key, part), strict=True) if plain is not ABSENT
+        }
+        generations = {id: it.number for id, it in generations_of(doc, key, part).items()}
+        for id, plain in existing.items():
+            # A migration that rebuilds a table puts the same rows back, so the changes of others still apply to them.
+            is_same_row = is_migration and _is_copy(plain, records[id])
+            upcoming[id] = generations.get(id, FIRST) + (not is_same_row)
+        _remove_with_marks(doc, key, [*existing])
+    _rows_of(doc, key, rows.columns).put_all(records)
+    for id, generation in upcoming.items():
+        mark_generation(doc, key, id, generation, len(rows.columns))
 
 
-def _make_room(doc: Document, key: str, ids: list[str]) -> dict[str, int]:
-    """Delete these records. Most leave no tombstone, so that the fast path creates their successors.
+def _is_copy(old: Value, new: dict[str, Any]) -> bool:
+    return type(old) is dict and all(is_same(old[name], cell) for name, cell in new.items() if name in old)
 
-    Returns the next generation of those, which the caller has to mark.
-    """
-    upcoming: dict[str, int] = {}
-    for part in _parts(ids):
-        marks = doc.find((TABLE_MARKS + key, RECORDS), MapStore)
-        used = [] if marks is None else [*filter(marks.present(part).__contains__, part)]
-        generations = {id: it.number for id, it in generations_of(doc, key, used).items()}
-        step = len(used)
-        while used:
-            count = delete_rows(doc, key, used[:step], leaves_marks=False)
-            upcoming |= {id: generations.get(id, FIRST) + 1 for id in used[:count]}
-            if not count:
-                _delete(doc, key, used[:1])
-            del used[: count or 1]
-            step = 2 * count or 1  # so that unusual records are not examined again for each earlier one
-    return upcoming
+
+def _remove_with_marks(doc: Document, key: str, ids: list[str]) -> None:
+    """Leave no tombstone, so that the fast path can create the successors of these records."""
+    done = 0
+    step = len(ids)
+    while done < len(ids):
+        count = delete_rows(doc, key, ids[done : done + step], leaves_marks=False)
+        if not count:
+            remove_remnants(doc, key, ids[done])
+            for section in (PARTS, RECORDS):
+                delete(doc, (TABLE_MARKS + key, section, ids[done]))
+        done += count or 1
+        step = 2 * count or 1  # so that unusual records are not examined again for each earlier one
 
 
 def _update(doc: Document, key: str, id: str, cells: dict[str, Any]) -> None:

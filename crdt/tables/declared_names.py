@@ -27,6 +27,11 @@ def was_declared(doc: DocumentWriter, key: str) -> bool:
     return has_declarations(doc) and doc.find((_CATALOG_MARKS, RECORDS, key), RegisterStore) is not None
 
 
+def has_generations(doc: DocumentWriter, key: str) -> bool:
+    """Whether the records of ``key`` merge as ``declared_merges`` says."""
+    return key == CATALOG or was_declared(doc, key)
+
+
 def refuse_declared(doc: DocumentWriter, key: str) -> None:
     """Raise ``InvalidValue`` if only SQL may write ``key``. Any other write would bypass the table's constraints."""
     if key == CATALOG or was_declared(doc, key):

@@ -24,7 +24,7 @@ from gossamer.crdt.core.marks import PARTS, RECORDS, TABLE_MARKS, key_for
 from gossamer.crdt.core.rows import PACKED_NONE, row_values
 from gossamer.crdt.core.value import pack
 from gossamer.crdt.engine.writer import DocumentWriter
-from gossamer.crdt.tables.declared_names import was_declared
+from gossamer.crdt.tables.declared_names import has_generations
 from gossamer.crdt.types.map import MapStore
 from gossamer.crdt.types.register import RegisterStore, assign
 
@@ -93,7 +93,7 @@ def _update_key(column: str) -> str:
 
 def generations_of(doc: DocumentWriter, key: str, ids: Sequence[str]) -> dict[str, Generation]:
     """Return the latest generation of each of these ids that was used again. It builds no object for most."""
-    parts = doc.find((TABLE_MARKS + key, PARTS), MapStore) if was_declared(doc, key) else None
+    parts = doc.find((TABLE_MARKS + key, PARTS), MapStore) if has_generations(doc, key) else None
     if parts is None:
         return {}
     present = [*filter(parts.present(ids).__contains__, ids)]
@@ -107,7 +107,7 @@ def generations_of(doc: DocumentWriter, key: str, ids: Sequence[str]) -> dict[st
 
 def upcoming_generation(doc: DocumentWriter, key: str, id: str, *, is_created: bool) -> int:
     """Return the generation of a creation, or else of a tombstone, that is about to replace the record's marks."""
-    if not was_declared(doc, key):
+    if not has_generations(doc, key):
         return FIRST
     mark = doc.find((TABLE_MARKS + key, RECORDS, id), RegisterStore)
     was_used = mark is not None and mark.is_live()

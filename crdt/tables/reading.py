@@ -45,7 +45,7 @@ from gossamer.crdt.defaults.marks import Keys, group_of, shown_at
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.sequence.nested import REVIVED, ListStore
 from gossamer.crdt.tables.declared_merges import RowMerge
-from gossamer.crdt.tables.declared_names import was_declared
+from gossamer.crdt.tables.declared_names import CATALOG, has_generations
 from gossamer.crdt.tables.generations import GENERATION, GenerationMarks
 from gossamer.crdt.tables.item_marks import ItemMarks, lists_in
 from gossamer.crdt.tables.repeats import repeats_in, shortest_assigned
@@ -160,8 +160,8 @@ class StoredRecord:
         generation = None if edits is None else edits.child(GENERATION, RegisterStore)
         if mark is not None and mark.last is not None:
             writes = mark.ordered(self.doc.actors)[::-1] if mark.more else mark.writes
-            if (mark.more or generation is not None) and was_declared(self.doc, self.path[0]):
-                self.merge = RowMerge(writes, GenerationMarks(edits))
+            if (mark.more or generation is not None) and has_generations(self.doc, self.path[0]):
+                self.merge = RowMerge(writes, GenerationMarks(edits), is_declaration=self.path[0] == CATALOG)
                 self.creations = self.merge.creations
             else:
                 self.creations = [(dot, stamp, raw) for dot, stamp, raw in writes if raw != _DELETED]

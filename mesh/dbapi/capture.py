@@ -162,10 +162,7 @@ class _Reader:
         return changes, existing
 
     def compare(self, changes: RowChanges, existing: list[_Existing], former: TableLayout, layout: TableLayout) -> None:
-        """Add the differences from the rows that the database has now, whose layout is ``former``.
-
-        A row that was deleted and inserted as it was has not changed.
-        """
+        """Add the differences from the rows that the database has now, whose layout is ``former``."""
         select = f"SELECT {_selected(former.names)} FROM main.{quoted(former.name)} AS t WHERE {former.key_match}"
         added = tuple(column.default for column in layout.columns[len(former.columns) :])
         replacing = {}
@@ -175,13 +172,12 @@ class _Reader:
                 changes.inserted[layout.id_of(key)] = cells
             elif before is not None and cells is None:
                 changes.deleted.append(layout.id_of(key))
+            elif before is not None and is_reused:  # even an equal row, since it must outlast a concurrent delete
+                changes.deleted.append(layout.id_of(key))
+                replacing[layout.id_of(key)] = cells
             elif before is not None:
                 triples = zip(changes.columns, before + added, cells, strict=True)
-                differing = {name: new for name, old, new in triples if not is_same(old, new)}
-                if differing and is_reused:
-                    changes.deleted.append(layout.id_of(key))
-                    replacing[layout.id_of(key)] = cells
-                elif differing:
+                if differing := {name: new for name, old, new in triples if not is_same(old, new)}:
                     changes.updated[layout.id_of(key)] = differing
         changes.inserted.update(replacing)
         self._add_size(0, (changes.updated, replacing))

@@ -12,11 +12,13 @@ from gossamer.crdt.declared.changeset import Changeset, RowChanges, SchemaChange
 from gossamer.crdt.tables.flat import plain_records
 from gossamer.crdt.tables.reading import ABSENT
 from tests.crdt.test_table_expiry import Disk
-from tests.mesh.dbapi.sites import meet, rows, seen_generations, settle, together
+from tests.mesh.dbapi.sites import Site, meet, rows, seen_generations, settle, together
 
 GUESTS = "CREATE TABLE guest (id INTEGER PRIMARY KEY, name, paid)"
 START = f"{GUESTS}; INSERT INTO guest VALUES (1, 'Ann', 0), (2, 'Eve', 0), (3, 'Ida', 0)"
 BOB = "INSERT INTO guest VALUES (1, 'Bob', 0)"
+REBUILD = f"""CREATE TABLE copy (id INTEGER PRIMARY KEY, name, paid); INSERT INTO copy SELECT * FROM guest;
+    DROP TABLE guest; {GUESTS.replace("name", "name UNIQUE")}; INSERT INTO guest SELECT * FROM copy; DROP TABLE copy"""
 
 
 def guests(site, db):
@@ -34,13 +36,14 @@ def guests(site, db):
         (f"BEGIN; DELETE FROM guest WHERE id = 1; {BOB}; COMMIT", (1, "Bob", 0)),
         (f"BEGIN; UPDATE guest SET id = 9 WHERE id = 1; {BOB}; COMMIT", (1, "Bob", 0)),
         ("BEGIN; DELETE FROM guest WHERE id = 1; UPDATE guest SET id = 1 WHERE id = 2; COMMIT", (1, "Eve", 0)),
+        ("BEGIN; DELETE FROM guest; INSERT INTO guest VALUES (1, 'Ann', 0); COMMIT", (1, "Ann", 0)),
         # These stay the same row.
         ("REPLACE INTO guest VALUES (1, 'Anne', 0)", (1, "Anne", 1)),
         (
             "BEGIN; REPLACE INTO guest VALUES (1, 'A', 0); REPLACE INTO guest VALUES (1, 'Anne', 0); COMMIT",
             (1, "Anne", 1),
         ),
-        ("BEGIN; DELETE FROM guest; INSERT INTO guest VALUES (1, 'Ann', 0); COMMIT", (1, "Ann", 1)),
+        (f"BEGIN; {REBUILD}; COMMIT", (1, "Ann", 1)),
         (
             f"BEGIN; SAVEPOINT a; DELETE FROM guest; {BOB}; ROLLBACK TO a; UPDATE guest SET name = 'Anne'; COMMIT",
             (1, "Anne", 1),
@@ -67,7 +70,7 @@ def test_a_table_that_is_created_again_gets_no_change_of_the_old_one(hall, van, 
     van.offline("""UPDATE guest SET paid = 1 WHERE id = 1; DELETE FROM guest WHERE id = 3;
         ALTER TABLE guest ADD COLUMN note; UPDATE guest SET note = 'of the old one';
         INSERT INTO guest (id) VALUES (4)""")
-    expected = [(1, "Bob", 0, None), (2, "Jo", 0, None), (3, "Max", 0, None), (4, None, None, None)]
+    expected = [(1, "Bob", 0), (2, "Jo", 0), (3, "Max", 0), (4, None, None)]
     with together(hall, van) as dbs:
         assert guests(hall, dbs[0]) == guests(van, dbs[1]) == expected
         assert json.loads(van.command("table", "export", "guest", "--json").splitlines()[0])["paid"] == 0
@@ -94,6 +97,51 @@ def test_a_new_site_that_starts_over_replaces_no_edit_of_a_row_that_it_has_never
     van.offline(f"{seeding}; DROP TABLE guest; {seeding}")
     with together(hall, van) as (db, _):
         assert rows(db, "SELECT * FROM guest") == [(1, "Bob", 1)]
+
+
+def test_a_row_that_is_saved_again_outlasts_a_delete(hall, van):
+    hall.offline("CREATE TABLE tag (name PRIMARY KEY); INSERT INTO tag VALUES ('x'), ('y'), ('z')")
+    meet(hall, van)
+    for site, name in ((hall, "x"), (van, "y")):
+        site.offline(f"BEGIN; DELETE FROM tag; INSERT INTO tag VALUES ('{name}'); COMMIT")
+    with together(hall, van) as (db, _):
+        assert rows(db, "SELECT name FROM tag ORDER BY 1") == [("x",), ("y",)]
+
+
+def test_the_initial_rows_of_a_new_site_revive_no_update_of_a_deleted_row(hall, van, tmp_path):
+    hall.offline(START)
+    meet(hall, van)
+    van.offline("UPDATE guest SET paid = 1")
+    hall.offline(f"DELETE FROM guest WHERE id < 3; {BOB}")
+    shed = Site(tmp_path / "shed")
+    shed.offline(START)
+    with together(hall, van, shed) as dbs:
+        assert guests(shed, dbs[2]) == [(1, "Bob", 0), (2, "Eve", 0), (3, "Ida", 1)]
+
+
+def test_a_new_site_that_rebuilds_a_table_restores_no_deleted_row(hall, van):
+    hall.offline(f"BEGIN; {START}; COMMIT; DELETE FROM guest WHERE id > 1; BEGIN; {REBUILD}; COMMIT")
+    van.offline(f"BEGIN; {START}; COMMIT; BEGIN; {REBUILD}; COMMIT")
+    with together(hall, van) as (db, _):
+        assert guests(hall, db) == [(1, "Ann", 0)]
+
+
+@pytest.mark.parametrize("form", ["{}", "BEGIN; {}; INSERT INTO guest VALUES (0, 'A', 0); COMMIT"])
+def test_old_code_adds_nothing_to_a_table_that_was_created_again(hall, van, form):
+    old = form.format("CREATE TABLE guest (id, name PRIMARY KEY, seat UNIQUE)")
+    hall.offline(f"{old}; BEGIN; DROP TABLE guest; {GUESTS}; {BOB}; COMMIT; CREATE INDEX by_name ON guest (name)")
+    van.offline(f"{old}; ALTER TABLE guest ADD COLUMN note")
+    with together(hall, van) as dbs:
+        for db in dbs:
+            assert rows(db, "SELECT sql FROM sqlite_master") == [(GUESTS,), ("CREATE INDEX by_name ON guest (name)",)]
+            assert rows(db, "SELECT * FROM guest") == [(1, "Bob", 0)]
+
+
+def test_a_new_table_outlasts_the_drop_of_another_with_its_name(hall, van):
+    hall.offline(f"{GUESTS}; DROP TABLE guest; {GUESTS}; DROP TABLE guest")
+    van.offline(f"BEGIN; {GUESTS}; {BOB}; COMMIT")
+    with together(hall, van) as (db, _):
+        assert guests(hall, db) == [(1, "Bob", 0)]
 
 
 def test_an_open_transaction_does_not_change_a_row_that_has_replaced_its_own(hall, van):
