@@ -47,8 +47,8 @@ class SchemaChange(msgspec.Struct, frozen=True, array_like=True):
 class RowChanges(msgspec.Struct, array_like=True):
     """The rows of one table, by id. An inserted one has all ``columns``, and an updated one those that differ.
 
-    An id that is both deleted and inserted gets a new row. ``generations`` has those of the updated and deleted rows as
-    the transaction has seen them, except for the first generation.
+    An id that is both deleted and inserted gets a new row, unless a migration puts it back unchanged. ``generations``
+    has those of the updated and deleted rows as the transaction has seen them, except for the first generation.
     """
 
     table: str
@@ -170,7 +170,7 @@ def _reused_since(doc: Document, rows: RowChanges, generations: dict[str, Genera
 
 
 def _insert(doc: Document, rows: RowChanges, replacing: list[str], *, is_migration: bool) -> None:
-    """Write the inserted rows. Those in ``replacing`` are new even if a row has their id."""
+    """Write the inserted rows. Those in ``replacing`` are created anew, even if a row has their id."""
     key = rows.table
     records = dict(zip(rows.inserted, map(dict, map(zip, repeat(rows.columns), rows.inserted.values())), strict=True))
     upcoming = {}

@@ -1,7 +1,8 @@
 """Marks that tell apart the rows which one key of a declared table has had. ``declared_merges`` decides by them.
 
 The first row with a key has the generation 0, and needs no mark. Each insert after a delete counts one up, like the
-causal length of Yu and Rostad (2020). So machines that run the same migrations get the same numbers. From then on:
+causal length of Yu and Rostad (2020). So machines that run the same migrations get the same numbers. Only a row that a
+migration puts back unchanged keeps its generation (``declared.changeset``). From the generation 1 on:
 
 - ``parts/ID/generation`` is written with each creation and each tombstone of the row. It is a ``Generation``.
 - ``parts/ID/update:…`` is written with each update of a cell, and lists the generations that its author has seen.

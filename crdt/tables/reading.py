@@ -133,7 +133,7 @@ class StoredRecord:
         self.lists_with_repeats: set[Keys] = set()
         self.created_with: frozenset[Keys] | None = None  # the first parts, if a table has created the record
         self.creations: list[Written] = []  # the concurrent ones, the latest first
-        self.merge: RowMerge | None = None  # for a row of SQL whose key was used more than once
+        self.merge: RowMerge | None = None  # for a row or a declaration of SQL whose key was used more than once
         # By part, the concurrent creations that have lost: the dot of the last operation of each, and its ``amount``.
         self._replaced: dict[Keys, dict[Dot, int]] = {}
         table = doc.find((key,), MapStore)
