@@ -2,33 +2,42 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from functools import lru_cache
-from itertools import islice, repeat
-from typing import Any, Literal
+from itertools import chain, islice, repeat
+from typing import Any, Literal, NamedTuple
 
 import msgspec
 
 from gossamer.crdt.core.errors import ChangeTooLarge, InvalidValue
 from gossamer.crdt.core.hlc import EXPANDED_STAMP
-from gossamer.crdt.core.marks import PARTS, RECORDS, TABLE_MARKS
+from gossamer.crdt.core.marks import CHANGED, PARTS, RECORDS, TABLE_MARKS
 from gossamer.crdt.core.root_errors import TryAgain
 from gossamer.crdt.core.value import Value, check_key
 from gossamer.crdt.declared import catalog
 from gossamer.crdt.declared.declaration import DECLARATIONS_CACHED
+from gossamer.crdt.declared.migrated_rows import MigratedRow
 from gossamer.crdt.document import Document
 from gossamer.crdt.engine.transaction import Transaction
 from gossamer.crdt.export.capture import estimate_entries
 from gossamer.crdt.tables.declared_names import was_declared
 from gossamer.crdt.tables.edits import is_same
 from gossamer.crdt.tables.flat import READ_TOGETHER, plain_records
-from gossamer.crdt.tables.generations import FIRST, Generation, generations_of, mark_generation, mark_updates
+from gossamer.crdt.tables.generations import (
+    FIRST,
+    Generation,
+    generations_of,
+    mark_followed,
+    mark_generation,
+    mark_updates,
+    next_generations,
+)
 from gossamer.crdt.tables.outline import FieldOutline, TypeOutline
 from gossamer.crdt.tables.outlined_model import OutlinedModel
 from gossamer.crdt.tables.reading import ABSENT, StoredRecord, ids_in
-from gossamer.crdt.tables.row_deletes import delete_rows
+from gossamer.crdt.tables.row_deletes import delete_usual_rows
 from gossamer.crdt.tables.rows import Rows
-from gossamer.crdt.tables.writing import expand_plain_value, remove_remnants
+from gossamer.crdt.tables.writing import expand_plain_value
 from gossamer.crdt.types.map import MapStore, delete
 from gossamer.crdt.types.register import assign
 
@@ -75,11 +84,18 @@ class Changeset(msgspec.Struct, frozen=True, array_like=True):
         return only_drops and not any(rows.inserted or rows.updated for rows in self.rows)
 
 
-def write_changeset(doc: Document, changeset: Changeset) -> None:
+class _Author(NamedTuple):
+    is_migration: bool
+    is_alone: bool
+
+
+def write_changeset(doc: Document, changeset: Changeset, *, is_alone: bool = False) -> None:
     """Write it as one change. Raises ``TryAgain``, ``InvalidValue`` and ``ChangeTooLarge``, and writes nothing then.
 
     The rows of a large table that it drops are deleted afterwards, since no change could hold them all.
+    ``is_alone`` means that this machine knows no other one.
     """
+    author = _Author(changeset.is_migration, is_alone)
     emptied = _emptied_tables(doc, changeset)
     stamp = max(doc.hlc.weak(), MIGRATION_STAMP_MIN) if changeset.is_migration else None
     inserted = {rows.table: rows.inserted for rows in changeset.rows}
@@ -88,14 +104,14 @@ def write_changeset(doc: Document, changeset: Changeset) -> None:
             with Transaction(doc, stamp, doc.allows_large_changes):
                 for key in emptied:
                     _delete_all(doc, key, inserted.get(key, ()))
-                _write(doc, changeset, emptied)
+                _write(doc, changeset, emptied, author)
             return
         except ChangeTooLarge:
             if not emptied:
                 raise
     with doc.bulk():
         with Transaction(doc, stamp, doc.allows_large_changes):
-            _write(doc, changeset, emptied)
+            _write(doc, changeset, emptied, author)
         with doc.deleting():
             for key in emptied:
                 _delete_all(doc, key, inserted.get(key, ()))
@@ -112,7 +128,7 @@ def _emptied_tables(doc: Document, changeset: Changeset) -> list[str]:
     return [key for key in dict.fromkeys(keys) if was_declared(doc, key)]
 
 
-def _write(doc: Document, changeset: Changeset, emptied: list[str]) -> None:
+def _write(doc: Document, changeset: Changeset, emptied: list[str], author: _Author) -> None:
     for change in changeset.schema:
         match change.action:
             case "create table":
@@ -127,7 +143,7 @@ def _write(doc: Document, changeset: Changeset, emptied: list[str]) -> None:
     for rows in changeset.rows:
         _require_declared(doc, rows.table)
         try:
-            _write_rows(doc, rows, is_emptied=rows.table in emptied, is_migration=changeset.is_migration)
+            _write_rows(doc, rows, author, is_emptied=rows.table in emptied)
         except InvalidValue as wrong:
             wrong.below(rows.table)
             raise
@@ -138,22 +154,24 @@ def _require_declared(doc: Document, key: str) -> None:
         raise TryAgain(f"another machine has dropped the table {key!r:.80} meanwhile")
 
 
-def _write_rows(doc: Document, rows: RowChanges, *, is_emptied: bool, is_migration: bool) -> None:
+def _write_rows(doc: Document, rows: RowChanges, author: _Author, *, is_emptied: bool) -> None:
     key = rows.table
     if deleted := [id for id in rows.deleted if id not in rows.inserted]:
         reused = _reused_since(doc, rows, generations_of(doc, key, deleted))
         _delete(doc, key, [id for id in deleted if id not in reused])
     if rows.inserted:
-        replacing = [*rows.inserted] if is_emptied else [id for id in rows.deleted if id in rows.inserted]
-        _insert(doc, rows, replacing, is_migration=is_migration)
+        _insert(doc, rows, rows.inserted if is_emptied else {*rows.deleted}, author)
     for part in _parts([*rows.updated]):
         generations = generations_of(doc, key, part)
         reused = _reused_since(doc, rows, generations)
         for id, plain in zip(part, plain_records(doc, key, part), strict=True):
             if plain is ABSENT or id in reused:
                 raise TryAgain(f"another machine has deleted the row {id!r:.80} of {key!r:.80} meanwhile")
+            cells = rows.updated[id]
+            if author.is_migration and not cells.keys().isdisjoint(plain):
+                mark_followed(doc, key, id, MigratedRow(StoredRecord(doc, key, id)).user_updates(cells))
             first = doc.upcoming
-            _update(doc, key, id, rows.updated[id])
+            _update(doc, key, id, cells)
             if id in generations:
                 mark_updates(doc, key, id, first)
 
@@ -169,42 +187,56 @@ def _reused_since(doc: Document, rows: RowChanges, generations: dict[str, Genera
     return reused
 
 
-def _insert(doc: Document, rows: RowChanges, replacing: list[str], *, is_migration: bool) -> None:
-    """Write the inserted rows. Those in ``replacing`` are created anew, even if a row has their id."""
+def _insert(doc: Document, rows: RowChanges, replacing: Container[str], author: _Author) -> None:
+    """Write the inserted rows. Those in ``replacing`` take the place of any row with their id."""
     key = rows.table
     records = dict(zip(rows.inserted, map(dict, map(zip, repeat(rows.columns), rows.inserted.values())), strict=True))
-    upcoming = {}
-    for part in _parts(replacing):
-        existing = {
-            id: plain for id, plain in zip(part, plain_records(doc, key, part), strict=True) if plain is not ABSENT
-        }
-        generations = {id: it.number for id, it in generations_of(doc, key, part).items()}
-        for id, plain in existing.items():
-            # A migration that rebuilds a table puts the same rows back, so the changes of others still apply to them.
-            is_same_row = is_migration and _is_copy(plain, records[id])
-            upcoming[id] = generations.get(id, FIRST) + (not is_same_row)
-        _remove_with_marks(doc, key, [*existing])
+    generations = {}
+    followed = {}
+    for part in _parts([*records]):
+        numbers = next_generations(doc, key, part)
+        replaced, deleted = [], []
+        for id, old in zip(numbers, plain_records(doc, key, [*numbers]), strict=True):
+            if old is ABSENT:
+                deleted.append(id)
+            elif id not in replacing:
+                continue  # another machine has inserted it during the transaction
+            elif author.is_migration and _is_unchanged(old, records[id]):
+                _change_columns(doc, key, id, old, records.pop(id))
+                continue
+            else:
+                replaced.append(id)
+            follows_user = False
+            if author.is_migration and old is not ABSENT:
+                row = MigratedRow(StoredRecord(doc, key, id))
+                follows_user = row.is_from_user
+                followed[id] = row.user_updates(rows.columns)
+            generations[id] = Generation(numbers[id], len(rows.columns), author.is_alone, follows_user)
+        # Without a tombstone, the fast path can create their successors.
+        for id in chain(delete_usual_rows(doc, key, replaced, leaves_marks=False), deleted):
+            delete(doc, (key, id))
+            for section in (PARTS, CHANGED, RECORDS):
+                delete(doc, (TABLE_MARKS + key, section, id))
     _rows_of(doc, key, rows.columns).put_all(records)
-    for id, generation in upcoming.items():
-        mark_generation(doc, key, id, generation, len(rows.columns))
+    for id, generation in generations.items():
+        mark_generation(doc, key, id, generation)
+        mark_followed(doc, key, id, followed.get(id, {}))
 
 
-def _is_copy(old: Value, new: dict[str, Any]) -> bool:
+def _is_unchanged(old: Value, new: dict[str, Any]) -> bool:
     return type(old) is dict and all(is_same(old[name], cell) for name, cell in new.items() if name in old)
 
 
-def _remove_with_marks(doc: Document, key: str, ids: list[str]) -> None:
-    """Leave no tombstone, so that the fast path can create the successors of these records."""
-    done = 0
-    step = len(ids)
-    while done < len(ids):
-        count = delete_rows(doc, key, ids[done : done + step], leaves_marks=False)
-        if not count:
-            remove_remnants(doc, key, ids[done])
-            for section in (PARTS, RECORDS):
-                delete(doc, (TABLE_MARKS + key, section, ids[done]))
-        done += count or 1
-        step = 2 * count or 1  # so that unusual records are not examined again for each earlier one
+def _change_columns(doc: Document, key: str, id: str, old: Value, new: dict[str, Any]) -> None:
+    """Keep the row that a migration has put back, with the authors of its cells. So others' changes still apply."""
+    if old.keys() == new.keys():
+        return
+    first = doc.upcoming
+    _update(doc, key, id, {name: cell for name, cell in new.items() if name not in old})
+    mark_updates(doc, key, id, first)
+    for name in old:
+        if name not in new:
+            delete(doc, (key, id, name))
 
 
 def _update(doc: Document, key: str, id: str, cells: dict[str, Any]) -> None:

@@ -3,10 +3,13 @@
 Each new machine runs the app's migrations and inserts its initial rows, maybe before it has met the others. Being the
 latest writes, those would replace what users have done since. On one database the second INSERT of a key would have
 had no effect, so here it loses too. A migration's writes have a weak timestamp, and lose to all that is concurrent,
-even to a delete.
+even to a delete. But one that replaces a user's update takes its rank, since it may be computed from that.
 
 A key that is used again after a delete is a new row, with the next *generation* (``generations``). A delete ends the
 updates of the generation that it has seen, and of no later one. Concurrent inserts of a key are one row.
+
+A new machine counts generations too, as when a migration rebuilds a table. But those rows have only replaced its own,
+so they yield to the work of users elsewhere as its initial rows do (``Generation.is_unshared``).
 
 A table's record in the catalog has generations too. Only the latest counts, so old code adds nothing to a table that
 was dropped and created again. But no creation loses to a mere drop, which would take the rows of a new table.
@@ -15,12 +18,20 @@ was dropped and created again. But no creation loses to a mere drop, which would
 from __future__ import annotations
 
 from collections.abc import Sequence
+from enum import IntEnum
 
 from gossamer.crdt.core.clock import INDEX_MASK
 from gossamer.crdt.core.hlc import WEAK_STAMP_MAX
 from gossamer.crdt.core.rows import PACKED_NONE
-from gossamer.crdt.tables.generations import FIRST, GenerationMarks
+from gossamer.crdt.tables.generations import FIRST, Generation, GenerationMarks
 from gossamer.crdt.types.register import Written
+
+
+class _Rank(IntEnum):
+    MIGRATION = 0
+    FIRST_INSERT = 1  # the earliest wins
+    REUSING_INSERT = 2  # after the delete of a row that others may have too. The latest wins
+    UPDATE = 3  # the latest wins
 
 
 class RowMerge:
@@ -35,27 +46,34 @@ class RowMerge:
     def __init__(self, marks: Sequence[Written], generations: GenerationMarks, *, is_declaration: bool) -> None:
         self._generations = generations
         self._ends = {}  # by actor. A creation's mark follows its cells
-        created: dict[Written, int] = {}
-        ordinary = set()
+        created: dict[Written, Generation] = {}
         deleted_below = FIRST
+        has_user_deleted = False
         for mark in marks:
             dot, stamp, raw = mark
             generation = generations.of_mark(dot)
             if raw == PACKED_NONE:
-                deleted_below = max(deleted_below, generation + 1)
+                deleted_below = max(deleted_below, generation.number + 1)
+                has_user_deleted |= stamp >= WEAK_STAMP_MAX
                 continue
             self._ends[dot & INDEX_MASK] = dot
             created[mark] = generation
+            if stamp >= WEAK_STAMP_MAX and not generation.is_unshared:
+                deleted_below = max(deleted_below, generation.number)
+
+        def is_live(stamp: int, generation: Generation) -> bool:
             if stamp >= WEAK_STAMP_MAX:
-                ordinary.add(generation)
-                deleted_below = max(deleted_below, generation)
+                return True  # an ordinary INSERT outlasts a delete that has not seen it
+            is_initial = generation.is_unshared and not generation.follows_user
+            return generation.number >= deleted_below and not (is_initial and has_user_deleted)
+
         if is_declaration:
-            ordinary.clear()
-            deleted_below = max(created.values(), default=FIRST)
-        # An ordinary INSERT outlasts a delete that has not seen it.
-        self.live = ordinary | {generation for generation in created.values() if generation >= deleted_below}
+            deleted_below = max((it.number for it in created.values()), default=FIRST)
+            self.live = {deleted_below} if created else set()
+        else:
+            self.live = {it.number for (_, stamp, _), it in created.items() if is_live(stamp, it)}
         self._replaced_below = max([deleted_below, *self.live])
-        self.creations = [mark for mark, generation in created.items() if generation in self.live]
+        self.creations = [mark for mark, generation in created.items() if generation.number in self.live]
 
     def winner(self, column: str, writes: Sequence[Written]) -> Written | None:
         """Return the write that counts, or None if all belong to deleted rows.
@@ -65,23 +83,45 @@ class RowMerge:
         ranked = [(rank, write) for write in writes if (rank := self._rank(column, write, writes))]
         return max(ranked, key=lambda pair: pair[0])[1] if ranked else None
 
-    def _rank(self, column: str, write: Written, writes: Sequence[Written]) -> tuple[int, ...]:
-        """The latest UPDATE is highest, then the latest INSERT after a delete, the earliest INSERT, and migrations.
+    def user_stamp(self, column: str, writes: Sequence[Written]) -> int:
+        """Return the timestamp of the user's update that is the winner, or that the winner follows, or else 0."""
+        match max((self._rank(column, write, writes) for write in writes), default=()):
+            case (_Rank.UPDATE, stamp, *_):
+                return stamp
+        return 0
 
-        Those rank by their place in the app's history, whenever each has run: by generation, and an UPDATE follows the
-        INSERT. A write to a deleted row has no rank.
-        """
+    def _rank(self, column: str, write: Written, writes: Sequence[Written]) -> tuple[int, ...]:
+        """The highest one wins. A write to a deleted row has no rank."""
         dot, stamp, _ = write
         is_update = dot > self._ends.get(dot & INDEX_MASK, 0)
-        seen = self._generations.of_update(column, dot) if is_update else [self._generations.of_mark(dot)]
+        own = self._generations.of_mark(dot)
+        seen = self._generations.of_update(column, dot) if is_update else [own.number]
         generation = max(self.live.intersection(seen), default=None)
         if generation is None or (is_update and self._has_seen_only_deleted(generation, writes)):
             return ()
         if stamp < WEAK_STAMP_MAX:
-            return 0, generation, is_update, stamp  # these fall with time
+            # The place in the app's history, whenever each machine has run it. Weak timestamps fall with time.
+            place = generation, is_update, stamp
+            if followed := self._generations.followed_by(column, dot):
+                return _Rank.UPDATE, followed, *place
+            rows = [own] if dot & INDEX_MASK in self._ends else self._created_as(generation).values()
+            return _Rank.MIGRATION, any(it.follows_user for it in rows), *place
         if is_update:
-            return 3, stamp
-        return (1, -stamp) if generation == FIRST else (2, stamp)
+            return _Rank.UPDATE, stamp
+        if generation == FIRST or own.is_unshared:
+            return _Rank.FIRST_INSERT, generation != FIRST, -stamp
+        return _Rank.REUSING_INSERT, stamp
+
+    def _created_as(self, generation: int) -> dict[int, Generation]:
+        """Return the marks of the creations with that generation, by actor."""
+        marks = {dot & INDEX_MASK: self._generations.of_mark(dot) for dot, _, _ in self.creations}
+        return {actor: mark for actor, mark in marks.items() if mark.number == generation}
+
+    @property
+    def is_from_user(self) -> bool:
+        """Whether a user has inserted this row, or one that migrations have replaced by it."""
+        of_mark = self._generations.of_mark
+        return any(stamp >= WEAK_STAMP_MAX or of_mark(dot).follows_user for dot, stamp, _ in self.creations)
 
     def _has_seen_only_deleted(self, generation: int, writes: Sequence[Written]) -> bool:
         """Whether the updates of ``generation`` in a register belong to a row that was deleted or replaced.
@@ -91,5 +131,4 @@ class RowMerge:
         if generation >= self._replaced_below:
             return False
         inserters = {dot & INDEX_MASK for dot, _, _ in writes if dot <= self._ends.get(dot & INDEX_MASK, 0)}
-        creations = (dot for dot, _, _ in self.creations if self._generations.of_mark(dot) == generation)
-        return all(dot & INDEX_MASK in inserters for dot in creations)
+        return inserters.issuperset(self._created_as(generation))

@@ -1,11 +1,14 @@
 """Marks that tell apart the rows which one key of a declared table has had. ``declared_merges`` decides by them.
 
 The first row with a key has the generation 0, and needs no mark. Each insert after a delete counts one up, like the
-causal length of Yu and Rostad (2020). So machines that run the same migrations get the same numbers. Only a row that a
-migration puts back unchanged keeps its generation (``declared.changeset``). From the generation 1 on:
+causal length of Yu and Rostad (2020). So machines that run the same migrations get the same numbers. From the
+generation 1 on:
 
 - ``parts/ID/generation`` is written with each creation and each tombstone of the row. It is a ``Generation``.
 - ``parts/ID/update:…`` is written with each update of a cell, and lists the generations that its author has seen.
+
+In any generation, ``parts/ID/follows:…`` is written with a cell that a migration puts in place of a user's update. It
+has that update's timestamp.
 
 A register has at most one write of each actor. So a mark belongs to the write of the same actor that it accompanies,
 and whatever replaces one of them replaces both.
@@ -13,10 +16,10 @@ and whatever replaces one of them replaces both.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
-from typing import Annotated, NamedTuple
+from typing import Annotated, NamedTuple, TypeVar
 
 import msgspec
 
@@ -29,25 +32,39 @@ from gossamer.crdt.tables.declared_names import has_generations
 from gossamer.crdt.types.map import MapStore
 from gossamer.crdt.types.register import RegisterStore, assign
 
+T = TypeVar("T")
+
 GENERATION = "generation"
 FIRST = 0
 GENERATION_MAX = 1 << 62  # so that counting up from a forged mark cannot overflow
 MARKS_CACHED = 256  # most rows of a table have the same marks
 
+_UPDATE = "update"
+_FOLLOWS = "follows"
+
 
 class Generation(NamedTuple):
-    """``width`` is the number of cells that the creation has written, or 0.
+    """The mark of a creation. That of a tombstone has only a ``number``.
 
-    Only a further column can have nothing but an update of an earlier row. So a row without one is quick to read.
+    ``width`` is the number of cells that it has written, or 0. Only a further column can have nothing but an update of
+    an earlier row. So a row without one is quick to read.
+
+    It ``is_unshared`` if its machine knew no other one. It then follows only that machine's own rows, and must not pass
+    for the successor of those that users have elsewhere.
+
+    It ``follows_user`` if a migration has written it in place of a row that a user has inserted.
     """
 
     number: Annotated[int, msgspec.Meta(ge=FIRST, le=GENERATION_MAX)]
     width: int = 0
+    is_unshared: bool = False
+    follows_user: bool = False
 
 
 _UNMARKED = Generation(FIRST)
 _decode_generation = msgspec.msgpack.Decoder(Generation).decode
 _decode_numbers = msgspec.msgpack.Decoder(list[int]).decode
+_decode_stamp = msgspec.msgpack.Decoder(int).decode
 
 
 class GenerationMarks:
@@ -67,16 +84,23 @@ class GenerationMarks:
     def latest(self) -> Generation:
         return max(self._by_actor.values(), default=_UNMARKED)
 
-    def of_mark(self, dot: Dot) -> int:
+    def of_mark(self, dot: Dot) -> Generation:
         """Return the generation of the creation or the tombstone that the actor of ``dot`` has written."""
-        return self._by_actor.get(dot & INDEX_MASK, _UNMARKED).number
+        return self._by_actor.get(dot & INDEX_MASK, _UNMARKED)
 
     def of_update(self, column: str, dot: Dot) -> list[int]:
-        for actor, raw in self._writes(_update_key(column)):
+        return self._of_cell(_cell_key(_UPDATE, column), dot, _decode_numbers, [FIRST])
+
+    def followed_by(self, column: str, dot: Dot) -> int:
+        """Return the timestamp of the user's update that this write of a migration has replaced, or 0."""
+        return self._of_cell(_cell_key(_FOLLOWS, column), dot, _decode_stamp, 0)
+
+    def _of_cell(self, key: str, dot: Dot, decode: Callable[[bytes], T], default: T) -> T:
+        for actor, raw in self._writes(key):
             if actor == dot & INDEX_MASK:
                 with suppress(msgspec.DecodeError):
-                    return _decode_numbers(raw)
-        return [FIRST]
+                    return decode(raw)
+        return default
 
 
 @lru_cache(MARKS_CACHED)
@@ -88,8 +112,8 @@ def _generation_in(raw: bytes) -> Generation:
 
 
 @lru_cache(MARKS_CACHED)
-def _update_key(column: str) -> str:
-    return f"update:{key_for(column)}"
+def _cell_key(kind: str, column: str) -> str:
+    return f"{kind}:{key_for(column)}"
 
 
 def generations_of(doc: DocumentWriter, key: str, ids: Sequence[str]) -> dict[str, Generation]:
@@ -106,18 +130,17 @@ def generations_of(doc: DocumentWriter, key: str, ids: Sequence[str]) -> dict[st
     return {id: generation for id, generation in latest.items() if generation.number != FIRST}
 
 
-def upcoming_generation(doc: DocumentWriter, key: str, id: str, *, is_created: bool) -> int:
-    """Return the generation of a creation, or else of a tombstone, that is about to replace the record's marks."""
-    if not has_generations(doc, key):
-        return FIRST
-    mark = doc.find((TABLE_MARKS + key, RECORDS, id), RegisterStore)
-    was_used = mark is not None and mark.is_live()
-    return GenerationMarks(doc.find((TABLE_MARKS + key, PARTS, id), MapStore)).latest.number + (is_created and was_used)
+def next_generations(doc: DocumentWriter, key: str, ids: Sequence[str]) -> dict[str, int]:
+    """Return the generation that a new row would get, for each of these ids that has a row or a tombstone."""
+    records = doc.find((TABLE_MARKS + key, RECORDS), MapStore) if has_generations(doc, key) else None
+    used = [] if records is None else [*filter(records.present(ids).__contains__, ids)]
+    latest = generations_of(doc, key, used) if used else {}
+    return {id: latest.get(id, _UNMARKED).number + 1 for id in used}
 
 
-def mark_generation(doc: DocumentWriter, key: str, id: str, number: int, width: int = 0) -> None:
-    if number != FIRST:
-        assign(doc, (TABLE_MARKS + key, PARTS, id, GENERATION), [number, width])
+def mark_generation(doc: DocumentWriter, key: str, id: str, generation: Generation) -> None:
+    if generation.number != FIRST:
+        assign(doc, (TABLE_MARKS + key, PARTS, id, GENERATION), [*generation])
 
 
 def mark_updates(doc: DocumentWriter, key: str, id: str, first: int) -> None:
@@ -127,9 +150,14 @@ def mark_updates(doc: DocumentWriter, key: str, id: str, first: int) -> None:
     row = doc.find((key, id), MapStore)
     if generations.latest.number == FIRST or mark is None or row is None:
         return
-    seen = sorted({generations.of_mark(dot) for dot, _, raw in mark.writes if raw != PACKED_NONE})
+    seen = sorted({generations.of_mark(dot).number for dot, _, raw in mark.writes if raw != PACKED_NONE})
     for column in sorted(row.children):
         cell = row.child(column, RegisterStore)
         for dot, _, _ in () if cell is None else cell.writes:
             if dot & INDEX_MASK == doc.index and dot >> INDEX_BITS >= first:
-                assign(doc, (TABLE_MARKS + key, PARTS, id, _update_key(column)), seen)
+                assign(doc, (TABLE_MARKS + key, PARTS, id, _cell_key(_UPDATE, column)), seen)
+
+
+def mark_followed(doc: DocumentWriter, key: str, id: str, stamps: Mapping[str, int]) -> None:
+    for column, stamp in stamps.items():
+        assign(doc, (TABLE_MARKS + key, PARTS, id, _cell_key(_FOLLOWS, column)), stamp)

@@ -46,7 +46,7 @@ from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.sequence.nested import REVIVED, ListStore
 from gossamer.crdt.tables.declared_merges import RowMerge
 from gossamer.crdt.tables.declared_names import CATALOG, has_generations
-from gossamer.crdt.tables.generations import GENERATION, GenerationMarks
+from gossamer.crdt.tables.generations import GenerationMarks
 from gossamer.crdt.tables.item_marks import ItemMarks, lists_in
 from gossamer.crdt.tables.repeats import repeats_in, shortest_assigned
 from gossamer.crdt.types.counter import CounterStore
@@ -133,7 +133,7 @@ class StoredRecord:
         self.lists_with_repeats: set[Keys] = set()
         self.created_with: frozenset[Keys] | None = None  # the first parts, if a table has created the record
         self.creations: list[Written] = []  # the concurrent ones, the latest first
-        self.merge: RowMerge | None = None  # for a row or a declaration of SQL whose key was used more than once
+        self.merge: RowMerge | None = None  # for a row or a declaration of SQL with conflicts or further marks
         # By part, the concurrent creations that have lost: the dot of the last operation of each, and its ``amount``.
         self._replaced: dict[Keys, dict[Dot, int]] = {}
         table = doc.find((key,), MapStore)
@@ -157,10 +157,9 @@ class StoredRecord:
         mark = None if records is None else records.child(id, RegisterStore)
         section = marks.child(PARTS, MapStore)
         edits = None if section is None else section.child(id, MapStore)
-        generation = None if edits is None else edits.child(GENERATION, RegisterStore)
         if mark is not None and mark.last is not None:
             writes = mark.ordered(self.doc.actors)[::-1] if mark.more else mark.writes
-            if (mark.more or generation is not None) and has_generations(self.doc, self.path[0]):
+            if (mark.more or edits is not None) and has_generations(self.doc, self.path[0]):
                 self.merge = RowMerge(writes, GenerationMarks(edits), is_declaration=self.path[0] == CATALOG)
                 self.creations = self.merge.creations
             else:
@@ -171,7 +170,7 @@ class StoredRecord:
         if trash_mark is not None:
             self._add_trashed_creations(trash_mark)
         self._read_creations(was_trashed=trash_mark is not None)
-        for mark in () if edits is None or generation is not None else edits.stores():  # a row of SQL has no parts
+        for mark in () if edits is None or self.merge is not None else edits.stores():  # a row of SQL has no parts
             if type(mark) is RegisterStore and mark.is_live() and mark is not trash_mark:
                 with suppress(msgspec.DecodeError):
                     parts = [_decode_part(raw) for raw in mark.ranked(self.doc.actors)]

@@ -26,7 +26,7 @@ from gossamer.crdt.tables.entry_contents import (
     record_contents,
 )
 from gossamer.crdt.tables.flat import first_absent, may_bypass, other_marks
-from gossamer.crdt.tables.generations import generations_of, mark_generation
+from gossamer.crdt.tables.generations import Generation, generations_of, mark_generation
 from gossamer.crdt.types.map import Delete, MapStore
 from gossamer.crdt.types.register import RegisterStore, Write
 from gossamer.crdt.types.text import PurgeText
@@ -57,6 +57,18 @@ class _Record(NamedTuple):
     fields: Contents
     mark: Contents
     optional: dict[str, Contents]
+
+
+def delete_usual_rows(doc: DocumentWriter, key: str, ids: list[str], leaves_marks: bool = True) -> Iterator[str]:
+    """Call ``delete_rows`` until it has had all ids. Yields each that it leaves to the caller, in their order."""
+    done = 0
+    step = len(ids)
+    while done < len(ids):
+        count = delete_rows(doc, key, ids[done : done + step], leaves_marks)
+        if not count:
+            yield ids[done]
+        done += count or 1
+        step = 2 * count or 1  # so that unusual records are not examined again for each earlier one
 
 
 def delete_rows(doc: DocumentWriter, key: str, ids: list[str], leaves_marks: bool = True) -> int:
@@ -119,7 +131,7 @@ def _delete(
         former.append((store, [it.optional[section].entry if section in it.optional else None for it in records]))
     transaction.note_entries(key, ids, ops, former)
     for id, generation in generations.items():
-        mark_generation(doc, key, id, generation.number)
+        mark_generation(doc, key, id, Generation(generation.number))
 
 
 def _replace(store: MapStore, id: str, entry: Any) -> None:

@@ -23,7 +23,14 @@ from gossamer.crdt.defaults.marks import Keys, group_of, mark_of, shown_at
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.sequence.nested import ListStore
 from gossamer.crdt.tables.edits import EditOrigin, ListAsRead, edit_list, edit_object, is_equal, is_same
-from gossamer.crdt.tables.generations import mark_generation, mark_updates, upcoming_generation
+from gossamer.crdt.tables.generations import (
+    FIRST,
+    Generation,
+    generations_of,
+    mark_generation,
+    mark_updates,
+    next_generations,
+)
 from gossamer.crdt.tables.item_marks import LACKS, Fields, ItemMarks, split_lacking, value_at, without_lacking
 from gossamer.crdt.tables.purging import purge_fields
 from gossamer.crdt.tables.reading import ABSENT, NEEDS_CREATION, StoredRecord
@@ -53,16 +60,17 @@ def remove_remnants(doc: DocumentWriter, key: str, id: str, *, is_replaced: bool
     ``is_replaced``: the caller creates the record anew. Concurrent edits are then visible, so they keep their places.
     ``width`` is the number of its fields then, which lets a row of SQL be read quickly (``generations``).
     """
-    generation = upcoming_generation(doc, key, id, is_created=is_replaced)
     if is_replaced:
+        generation = Generation(next_generations(doc, key, [id]).get(id, FIRST), width)
         delete(doc, (key, id))
     else:
+        generation = Generation(generations_of(doc, key, [id]).get(id, Generation(FIRST)).number)
         purge_fields(doc, key, id)
     delete(doc, (TABLE_MARKS + key, PARTS, id))
     delete(doc, (TABLE_MARKS + key, CHANGED, id))
     for section in ("copies", "removed", "carried"):
         delete(doc, (*group_of((key, id)), section))
-    mark_generation(doc, key, id, generation, width)
+    mark_generation(doc, key, id, generation)
 
 
 def mark_edit(stored: StoredRecord, first: int) -> None:

@@ -71,7 +71,7 @@ class CommitDeclared(TableWrite, frozen=True, tag="declared-commit"):
     def write(self, rows: Rows, space: Space) -> None:
         doc = space._doc
         with space._indexes.sql.committing(), doc.deleting() if self.changeset.only_deletes else nullcontext():
-            write_changeset(doc, self.changeset)
+            write_changeset(doc, self.changeset, is_alone=not space._replica.state.host.knows_other_disk())
 
     async def answer(self, node: CoreNode) -> Any:
         answer = await super().answer(node)

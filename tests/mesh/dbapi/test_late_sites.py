@@ -3,7 +3,7 @@
 import sqlite3
 import time
 from contextlib import closing
-from itertools import count, permutations
+from itertools import count, permutations, repeat
 from random import Random
 
 import pytest
@@ -59,6 +59,30 @@ def test_a_backfill_replaces_no_edit(hall, van, form):
             assert rows(db, "SELECT trim(password), hint FROM user") == [("new", "pet"), ("b", "none")]
 
 
+@pytest.mark.parametrize(
+    "conversion",
+    [
+        "CREATE INDEX by_token ON user (token); UPDATE user SET password = upper(password)",
+        f"""CREATE TABLE copy (id, password, token); INSERT INTO copy SELECT * FROM user; DROP TABLE user; {USERS};
+        INSERT INTO user SELECT id, upper(password), token FROM copy; DROP TABLE copy""",
+    ],
+    ids=["update", "rebuild"],
+)
+def test_a_conversion_at_both_sites_keeps_the_edits_of_both(hall, van, conversion):
+    hall.offline(f"{USERS}; INSERT INTO user VALUES (1, 'old', 0), (2, 'old', 0), (3, 'old', 0)")
+    meet(hall, van)
+    for id, site in enumerate((hall, van), 1):
+        edit = f"UPDATE user SET password = '{site.name}' WHERE id IN ({id}, 3)"
+        site.offline(f"{edit}; BEGIN; {conversion}; COMMIT")
+    with together(hall, van) as dbs:
+        for db in dbs:
+            assert rows(db, "SELECT password FROM user") == [("HALL",), ("VAN",), ("VAN",)]
+        assert '"HALL"' in van.command("export")
+        dbs[0].executescript("UPDATE user SET password = 'later'; DELETE FROM user WHERE id = 3")
+        settle(hall, van)
+        assert rows(dbs[1], "SELECT password FROM user") == [("later",), ("later",)]
+
+
 def test_each_added_column_may_have_a_backfill_of_its_own(hall, van):
     hall.offline(f"{USERS}; INSERT INTO user VALUES (1, 'a', 0)")
     meet(hall, van)
@@ -112,7 +136,9 @@ def test_an_ordinary_insert_outlasts_the_delete_of_an_equal_key(hall, van):
 class Replica:
     """A document, and a plain database with the same history, which is the oracle."""
 
-    def __init__(self, name, clock):
+    def __init__(self, name, clock, is_converted=None):
+        self.is_alone = True
+        self.is_converted = is_converted
         self.doc = Document(name, clock_ms=clock)
         self.plain = sqlite3.connect(":memory:")
         self.columns = ()
@@ -127,11 +153,26 @@ class Replica:
             inserted = {str(id): (id, *(next(values) for _ in self.columns[1:])) for id in range(size)}
             index = SchemaChange("extend", "t", "CREATE INDEX by_c0 ON t (c0)")
             self.commit([index], deleted=self.ids(), inserted=inserted)
+        elif step > 3:
+            self.convert(step)
         else:
             sql = f"ALTER TABLE t ADD COLUMN c{step}"
             self.columns += (f"c{step}",)
             updated = {id: {f"c{step}": next(values)} for id in self.ids()}
             self.commit([SchemaChange("extend", "t", sql)], updated=updated)
+
+    def convert(self, step):
+        """Change one column of some rows, by an update or by copying the table."""
+        old = self.plain.execute("SELECT * FROM t").fetchall()
+        new = [(id, c0 + step * self.is_converted(id, c0), *rest) for id, c0, *rest in old]
+        if step % 2:
+            updated = {str(row[0]): {"c0": row[1]} for row, before in zip(new, old, strict=True) if row != before}
+            self.commit([SchemaChange("extend", "t", f"CREATE INDEX i{step} ON t (c0)")], updated=updated)
+            return
+        inserted = {str(row[0]): row for row in new}
+        create = f"CREATE TABLE t (id INTEGER PRIMARY KEY, {', '.join(self.columns[1:])})"
+        schema = [SchemaChange("drop table", "t", "DROP TABLE t"), SchemaChange("create table", "t", create)]
+        self.commit(schema, inserted=inserted)
 
     def ids(self):
         has_table = rows(self.plain, "SELECT 1 FROM sqlite_master")
@@ -139,7 +180,8 @@ class Replica:
 
     def commit(self, schema, **changes):
         changed = RowChanges("t", self.columns, **changes, generations=seen_generations(self.doc, self.ids()))
-        write_changeset(self.doc, Changeset(schema, [changed] if changed else [], is_migration=bool(schema)))
+        changeset = Changeset(schema, [changed] if changed else [], is_migration=bool(schema))
+        write_changeset(self.doc, changeset, is_alone=self.is_alone)
         for change in schema:
             self.plain.execute(change.text)
         for id in changed.deleted:
@@ -171,11 +213,15 @@ def test_sites_that_only_migrate_change_nothing(seed):
     rng = Random(seed)
     clock = count(1_800_000_000_000, 1000).__next__
     values = count()
-    size = rng.choice([3, 20, 3000])
-    steps = rng.randint(1, 4)
-    first, *late = (Replica(name, clock) for name in rng.sample("abc", 3))
+    size = rng.choice([3, 20, 20, 3000])
+    steps = rng.randint(1, 7)
+    # Either each site's migrations write other values, which shows whose have won, or values decide what is converted.
+    migrated = (lambda _: values) if seed % 2 else lambda step: repeat(-1 - step)
+    is_converted = (lambda id, _: id % 2) if seed % 2 else lambda _, value: value % 3 > 0
+    first, *late = (Replica(name, clock, is_converted) for name in rng.sample("abc", 3))
+    first.is_alone = rng.random() < 0.5
     for step in range(steps):
-        first.migrate(step, size, values)
+        first.migrate(step, size, migrated(step))
         for _ in range(rng.randrange(12)):
             id = str(rng.randrange(min(size, 20) + 2))
             if id not in first.ids():
@@ -186,7 +232,7 @@ def test_sites_that_only_migrate_change_nothing(seed):
                 first.commit([], updated={id: {rng.choice(first.columns[1:]): next(values)}})
     for replica in late:
         for step in range(rng.randint(1, steps)):
-            replica.migrate(step, size, values)
+            replica.migrate(step, size, migrated(step))
     expected = first.plain.execute("SELECT * FROM t").fetchall()
     docs = [first.doc, *(replica.doc for replica in late)]
     for doc in rng.sample(docs, 3):

@@ -2,6 +2,7 @@
 
 import json
 import sqlite3
+import time
 from itertools import count
 from random import Random
 
@@ -119,11 +120,49 @@ def test_the_initial_rows_of_a_new_site_revive_no_update_of_a_deleted_row(hall, 
         assert guests(shed, dbs[2]) == [(1, "Bob", 0), (2, "Eve", 0), (3, "Ida", 1)]
 
 
-def test_a_new_site_that_rebuilds_a_table_restores_no_deleted_row(hall, van):
-    hall.offline(f"BEGIN; {START}; COMMIT; DELETE FROM guest WHERE id > 1; BEGIN; {REBUILD}; COMMIT")
-    van.offline(f"BEGIN; {START}; COMMIT; BEGIN; {REBUILD}; COMMIT")
+UPPER = REBUILD.replace("SELECT * FROM copy", "SELECT id, upper(name), paid FROM copy")
+LOWER = UPPER.replace("upper", "lower")
+IN_TWO_STEPS = UPPER.replace("DROP TABLE guest;", "DROP TABLE guest; COMMIT; BEGIN;")
+
+
+@pytest.mark.parametrize(
+    ("at_hall", "at_van", "names"),
+    [
+        ([REBUILD], [REBUILD], ["Ann", "JO"]),
+        ([UPPER], [UPPER], ["ANN", "JO"]),
+        ([IN_TWO_STEPS], [IN_TWO_STEPS], ["ANN", "JO"]),
+        # The new site has newer code, which misses what it has not seen.
+        ([], [UPPER], ["ANN", "JO"]),
+        ([LOWER], [LOWER, UPPER], ["ANN", "jo"]),
+    ],
+    ids=["unchanged", "changed", "in two steps", "only there", "once more there"],
+)
+def test_a_new_site_that_rebuilds_a_table_undoes_no_work(hall, van, at_hall, at_van, names):
+    work = "DELETE FROM guest WHERE id = 3; UPDATE guest SET name = 'JO', paid = 1 WHERE id = 2"
+    for site, edits, migrations in ((hall, work, at_hall), (van, "", at_van)):
+        site.offline(f"BEGIN; {START}; COMMIT; {edits};" + "".join(f"BEGIN; {it}; COMMIT;" for it in migrations))
+        time.sleep(1)  # the timestamps of migrations count seconds
+    with together(hall, van) as dbs:
+        assert guests(hall, dbs[0]) == guests(van, dbs[1]) == [(1, names[0], 0), (2, names[1], 1)]
+
+
+@pytest.mark.parametrize("at_hall", [UPPER, ""], ids=["both", "only there"])
+def test_a_new_site_that_rebuilds_without_a_transaction_replaces_no_edit(hall, van, at_hall):
+    hall.offline(f"BEGIN; {START}; COMMIT; UPDATE guest SET paid = 1; {at_hall}")
+    van.offline(f"BEGIN; {START}; COMMIT; {UPPER}")
     with together(hall, van) as (db, _):
-        assert guests(hall, db) == [(1, "Ann", 0)]
+        assert guests(hall, db) == [(1, "ANN", 1), (2, "EVE", 1), (3, "IDA", 1)]
+
+
+def test_a_rebuild_that_only_changes_the_columns_keeps_the_rows(hall, van):
+    hall.offline(START)
+    meet(hall, van)
+    again = "CREATE TABLE guest (id INTEGER PRIMARY KEY, title, paid); INSERT INTO guest VALUES (1, 'Dr', 0), (2, 0, 0)"
+    hall.offline(f"BEGIN; DROP TABLE guest; {again}; COMMIT")
+    van.offline("UPDATE guest SET paid = 1; DELETE FROM guest WHERE id = 2")
+    with together(hall, van) as dbs:
+        assert guests(hall, dbs[0]) == guests(van, dbs[1]) == [(1, "Dr", 1)]
+        assert "Ann" not in van.command("export")
 
 
 @pytest.mark.parametrize("form", ["{}", "BEGIN; {}; INSERT INTO guest VALUES (0, 'A', 0); COMMIT"])
