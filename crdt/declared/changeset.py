@@ -35,7 +35,7 @@ from gossamer.crdt.tables.generations import (
 from gossamer.crdt.tables.outline import FieldOutline, TypeOutline
 from gossamer.crdt.tables.outlined_model import OutlinedModel
 from gossamer.crdt.tables.reading import ABSENT, StoredRecord, ids_in
-from gossamer.crdt.tables.row_deletes import delete_usual_rows
+from gossamer.crdt.tables.row_deletes import delete_usual_rows, drop_tombstones
 from gossamer.crdt.tables.rows import Rows
 from gossamer.crdt.tables.writing import expand_plain_value
 from gossamer.crdt.types.map import MapStore, delete
@@ -213,7 +213,7 @@ def _insert(doc: Document, rows: RowChanges, replacing: Container[str], author: 
                 followed[id] = row.user_updates(rows.columns)
             generations[id] = Generation(numbers[id], len(rows.columns), author.is_alone, follows_user)
         # Without a tombstone, the fast path can create their successors.
-        for id in chain(delete_usual_rows(doc, key, replaced, leaves_marks=False), deleted):
+        for id in chain(drop_tombstones(doc, key, deleted), delete_usual_rows(doc, key, replaced, leaves_marks=False)):
             delete(doc, (key, id))
             for section in (PARTS, CHANGED, RECORDS):
                 delete(doc, (TABLE_MARKS + key, section, id))

@@ -45,20 +45,20 @@ class Contents(NamedTuple):
     insertions: Sequence[Insertion] = ()  # outside of list items, which are purged whole
 
 
-def mark_contents(marks: MapStore, id: str) -> Contents | None:
-    """Examine the mark of a record. It must have one write, and be no tombstone."""
+def mark_contents(marks: MapStore, id: str, is_tombstone: bool = False) -> Contents | None:
+    """Examine the mark of a record. It must have one write, which is a creation, or else a tombstone."""
     body = _body_of(marks, id)
     if body is not None:
         written = single_author(body)
         if written is None:
             return None
         actor, write = written
-        return None if write.value == PACKED_NONE else Contents(body, {actor: write.seq})
+        return Contents(body, {actor: write.seq}) if (write.value == PACKED_NONE) == is_tombstone else None
     mark = marks.children.get(id)
     if type(mark) is not RegisterStore or mark.more or mark.last is None:
         return None
     dot, _, raw = mark.last
-    return None if raw == PACKED_NONE else Contents(mark, _by_actor([dot], marks.names))
+    return Contents(mark, _by_actor([dot], marks.names)) if (raw == PACKED_NONE) == is_tombstone else None
 
 
 def record_contents(table: MapStore, id: str) -> Contents | None:

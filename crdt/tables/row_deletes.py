@@ -7,6 +7,7 @@ conflicting marks, those whose parts were edited, and defaults.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import filterfalse
 from typing import Any, NamedTuple
 
 from gossamer.crdt.core.actors import ACTOR_BYTES_MAX
@@ -132,6 +133,37 @@ def _delete(
     transaction.note_entries(key, ids, ops, former)
     for id, generation in generations.items():
         mark_generation(doc, key, id, Generation(generation.number))
+
+
+def drop_tombstones(doc: DocumentWriter, key: str, ids: list[str]) -> list[str]:
+    """Delete the tombstones of these distinct ids with their generations, in the open transaction.
+
+    Returns the ids that it has skipped, since they have more than that.
+    """
+    marks = doc.find((TABLE_MARKS + key, RECORDS), MapStore)
+    if not ids or marks is None or not may_bypass(doc):
+        return ids
+    parts = doc.find((TABLE_MARKS + key, PARTS), MapStore)
+    with_parts = set() if parts is None else parts.present(ids)
+    tombstones = {id: mark_contents(marks, id, is_tombstone=True) for id in ids}
+    generations = {} if parts is None else {id: parts_contents(parts, id) for id in with_parts}
+    others = [slot for slot in (doc._root.children.get(key), *other_marks(doc, key)) if slot is not parts]
+    usual = first_absent([id for id in ids if tombstones[id] and generations.get(id, True)], others)
+    for section, store, found in ((PARTS, parts, generations), (RECORDS, marks, tombstones)):
+        entries = {id: contents for id in usual if (contents := found.get(id))}
+        if store is not None and entries:
+            _drop_entries(doc, key, section, store, entries)
+    return [*filterfalse({*usual}.__contains__, ids)]
+
+
+def _drop_entries(doc: DocumentWriter, key: str, section: str, store: MapStore, entries: dict[str, Contents]) -> None:
+    assert doc._transaction is not None
+    ids = [*entries]
+    doc.begin_change(key, ids)
+    ops: list[Any] = [Delete((TABLE_MARKS + key, section, id), _seen(doc, it.seqs), []) for id, it in entries.items()]
+    for id in ids:
+        _replace(store, id, None)
+    doc._transaction.note_entries(key, ids, ops, [(store, [it.entry for it in entries.values()])])
 
 
 def _replace(store: MapStore, id: str, entry: Any) -> None:

@@ -9,6 +9,7 @@ from random import Random
 import pytest
 
 from gossamer.crdt import Document, HistoryCut
+from gossamer.crdt.core.root_errors import TryAgain
 from gossamer.crdt.declared.changeset import Changeset, RowChanges, SchemaChange, write_changeset
 from gossamer.crdt.tables.flat import plain_records
 from gossamer.crdt.tables.reading import ABSENT
@@ -236,6 +237,12 @@ class Replica:
             id: plain for id, plain in zip(ids, plain_records(self.doc, "t", ids), strict=True) if plain is not ABSENT
         }
 
+    def digest(self):
+        """That of a copy, which has no caches."""
+        copy = Document("copy")
+        copy.join(self.doc.snapshot())
+        return copy.digest()
+
     def commit(self, now, schema=(), inserted=(), updated=(), deleted=(), column="a"):
         known = self.expected()
         changes = RowChanges(
@@ -278,7 +285,13 @@ def history(seed, may_insert):
         chosen = rng.sample(ids, rng.randint(1, len(ids)))
         existing = [id for id in chosen if id in present]
         step = rng.choice(["insert", "replace", "recreate", "update", "update", "update", "delete", "hear", "hear"])
-        if step == "insert" and may_insert(replicas.index(replica)):
+        if rng.random() < 0.1:
+            failing = RowChanges("t", COLUMNS, dict.fromkeys(chosen, (0, 0, 0)), {"absent": {"a": 0}}, existing)
+            before = replica.digest()
+            with pytest.raises(TryAgain):
+                write_changeset(replica.doc, Changeset([], [failing]))
+            assert replica.digest() == before
+        elif step == "insert" and may_insert(replicas.index(replica)):
             replica.commit(next(times), inserted=[id for id in chosen if id not in present])
         elif step == "replace" and may_insert(replicas.index(replica)):
             replica.commit(next(times), inserted=existing, deleted=existing)
