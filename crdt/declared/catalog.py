@@ -2,11 +2,15 @@
 
 A table's record has a field for each statement, named by a hash of its text. So replicas that run the same migration
 write the same fields, and all others merge as their union. The value is a position, and the text.
+
+DROP INDEX leaves a tombstone beside that field, so that a new replica with older code does not bring the index back.
+The same statement then gets the next field.
 """
 
 from __future__ import annotations
 
 from functools import lru_cache
+from itertools import chain, count
 from typing import NamedTuple
 
 from gossamer.crdt.core.marks import RECORDS, TABLE_MARKS, key_for
@@ -26,6 +30,8 @@ from gossamer.crdt.tables.sql_tables import TableModel
 from gossamer.crdt.tables.writing import RecordWriter, delete_record
 from gossamer.crdt.types.map import MapStore, delete
 from gossamer.crdt.types.register import assign
+
+DROPPED = "dropped:"
 
 
 class Problem(NamedTuple):
@@ -79,7 +85,7 @@ def _statements(doc: DocumentWriter, key: str) -> list[tuple[int, str, str]]:
     statements = []
     for field, value in record.items() if type(record) is dict else ():
         match value:
-            case [int(position), str(sql)]:
+            case [int(position), str(sql)] if DROPPED + field not in record:
                 statements.append((position, field, sql))
     return sorted(statements)
 
@@ -96,9 +102,14 @@ def add_statement(doc: DocumentWriter, key: str, sql: str) -> None:
         shape.entries = REGISTER
         RecordWriter(stored, shape).create({key_for(sql): value})
     else:
-        first = doc.upcoming
-        assign(doc, (CATALOG, key, key_for(sql)), value)
-        mark_updates(doc, CATALOG, key, first)
+        fields = chain([key_for(sql)], (key_for([sql, drops]) for drops in count(1)))
+        _write_field(doc, key, next(field for field in fields if DROPPED + field not in stored.value), value)
+
+
+def _write_field(doc: DocumentWriter, key: str, field: str, value: Value) -> None:
+    first = doc.upcoming
+    assign(doc, (CATALOG, key, field), value)
+    mark_updates(doc, CATALOG, key, first)
 
 
 def remove_index(doc: DocumentWriter, key: str, name: str) -> None:
@@ -109,6 +120,7 @@ def remove_index(doc: DocumentWriter, key: str, name: str) -> None:
             continue
         if isinstance(definition, IndexDefinition) and folded(definition.name) == folded(name):
             delete(doc, (CATALOG, key, field))
+            _write_field(doc, key, DROPPED + field, True)
 
 
 def remove_table(doc: DocumentWriter, key: str) -> None:
