@@ -16,28 +16,34 @@ class Migrations:
 
     def __init__(self) -> None:
         self.is_importing = False
-        self._added: set[tuple[str, str]] = set()  # the tables and names of new columns, until they are filled
+        self._filled: dict[tuple[str, str], set[str]] = {}  # by table and new column, the ids that its backfill has had
 
     def on_added(self, table: str, columns: set[str]) -> None:
-        self._added |= {(table, column) for column in columns}
+        self._filled |= {(table, column): set() for column in columns}
 
     def classify(self, changeset: Changeset) -> bool:
         """Return whether the rows of this commit belong to a migration.
 
-        In ``sqlite3``, ADD COLUMN commits by itself. So the next commits count too, while each only fills such columns.
+        In ``sqlite3``, ADD COLUMN commits by itself. So the next commits count too, while each goes on filling such a
+        column. Whatever else they write goes with that, such as the app's own record of its version.
         """
         if not changeset.rows:
             return False
-        added, self._added = self._added, set()
-        if self.is_importing:
-            return False
-        if any(not change.action.startswith("drop") for change in changeset.schema):
-            return True
-        if any(rows.table == ALEMBIC_VERSIONS for rows in changeset.rows):
-            return True
-        if not added or any(rows.inserted or rows.deleted for rows in changeset.rows):
-            return False
-        updated = {(rows.table, name) for rows in changeset.rows for cells in rows.updated.values() for name in cells}
-        if updated <= added:
-            self._added = added - updated
-        return updated <= added
+        has_ddl = any(not change.action.startswith("drop") for change in changeset.schema)
+        is_whole = has_ddl or any(rows.table == ALEMBIC_VERSIONS for rows in changeset.rows)
+        is_backfill = not is_whole and self._note_backfill(changeset)
+        if not is_backfill:
+            self._filled = {}
+        return (is_whole or is_backfill) and not self.is_importing
+
+    def _note_backfill(self, changeset: Changeset) -> bool:
+        """Return whether it writes cells of the new columns, and only ones that it has not written before."""
+        is_backfill = False
+        for rows in changeset.rows:
+            for (table, column), filled in self._filled.items():
+                ids = {id for id, cells in rows.updated.items() if column in cells} if table == rows.table else set()
+                if not ids.isdisjoint(filled):
+                    return False
+                filled |= ids
+                is_backfill |= bool(ids)
+        return is_backfill
