@@ -169,7 +169,7 @@ def _write_rows(doc: Document, rows: RowChanges, author: _Author, *, is_emptied:
                 raise TryAgain(f"another machine has deleted the row {id!r:.80} of {key!r:.80} meanwhile")
             cells = rows.updated[id]
             if author.is_migration and not cells.keys().isdisjoint(plain):
-                mark_followed(doc, key, id, MigratedRow(StoredRecord(doc, key, id)).user_updates(cells))
+                mark_followed(doc, key, id, MigratedRow(StoredRecord(doc, key, id)).past_of(cells))
             first = doc.upcoming
             _update(doc, key, id, cells)
             if id in generations:
@@ -210,7 +210,7 @@ def _insert(doc: Document, rows: RowChanges, replacing: Container[str], author: 
             if author.is_migration and old is not ABSENT:
                 row = MigratedRow(StoredRecord(doc, key, id))
                 follows_user = row.is_from_user
-                followed[id] = row.user_updates(rows.columns)
+                followed[id] = {name: past for name, past in row.past_of(rows.columns).items() if past.user_stamp}
             generations[id] = Generation(numbers[id], len(rows.columns), author.is_alone, follows_user)
         # Without a tombstone, the fast path can create their successors.
         for id in chain(drop_tombstones(doc, key, deleted), delete_usual_rows(doc, key, replaced, leaves_marks=False)):

@@ -1,7 +1,7 @@
-"""Finds the work of users in a row that a migration is about to overwrite.
+"""Finds the past of a row that a migration is about to overwrite, for the marks by which it ranks (``generations``).
 
-What the migration writes may be computed from that work, as by ``SET email = lower(email)``. Without marks that say so
-(``generations``), it could lose to the same migration of a machine that has an older value.
+Without them, ``SET email = lower(email)`` could lose to the same migration of a machine that has an older value, or to
+an earlier migration.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from gossamer.crdt.tables.declared_merges import RowMerge
-from gossamer.crdt.tables.generations import GenerationMarks
+from gossamer.crdt.tables.generations import Followed, GenerationMarks
 from gossamer.crdt.tables.reading import StoredRecord
 from gossamer.crdt.types.map import MapStore
 from gossamer.crdt.types.register import RegisterStore
@@ -26,9 +26,7 @@ class MigratedRow:
     def is_from_user(self) -> bool:
         return self._merge.is_from_user
 
-    def user_updates(self, columns: Iterable[str]) -> dict[str, int]:
-        """Return the timestamp of the update by a user that each of these cells has, or was computed from."""
+    def past_of(self, columns: Iterable[str]) -> dict[str, Followed]:
         row = self._stored.store
         cells = {column: row.child(column, RegisterStore) for column in columns} if type(row) is MapStore else {}
-        stamps = {column: self._merge.user_stamp(column, cell.writes) for column, cell in cells.items() if cell}
-        return {column: stamp for column, stamp in stamps.items() if stamp}
+        return {name: self._merge.past_of(name, cell.writes) for name, cell in cells.items() if cell is not None}

@@ -5,6 +5,9 @@ latest writes, those would replace what users have done since. On one database t
 had no effect, so here it loses too. A migration's writes have a weak timestamp, and lose to all that is concurrent,
 even to a delete. But one that replaces a user's update takes its rank, since it may be computed from that.
 
+Among themselves, migrations rank by their place in the history of the cell, whenever each machine has run them. So a
+later revision wins, and only of two runs of the same one the earlier.
+
 A key that is used again after a delete is a new row, with the next *generation* (``generations``). A delete ends the
 updates of the generation that it has seen, and of no later one. Concurrent inserts of a key are one row.
 
@@ -20,10 +23,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from enum import IntEnum
 
-from gossamer.crdt.core.clock import INDEX_MASK
+from gossamer.crdt.core.clock import INDEX_MASK, Dot
 from gossamer.crdt.core.hlc import WEAK_STAMP_MAX
 from gossamer.crdt.core.rows import PACKED_NONE
-from gossamer.crdt.tables.generations import FIRST, Generation, GenerationMarks
+from gossamer.crdt.tables.generations import FIRST, Followed, Generation, GenerationMarks
 from gossamer.crdt.types.register import Written
 
 
@@ -83,45 +86,56 @@ class RowMerge:
         ranked = [(rank, write) for write in writes if (rank := self._rank(column, write, writes))]
         return max(ranked, key=lambda pair: pair[0])[1] if ranked else None
 
-    def user_stamp(self, column: str, writes: Sequence[Written]) -> int:
-        """Return the timestamp of the user's update that is the winner, or that the winner follows, or else 0."""
-        match max((self._rank(column, write, writes) for write in writes), default=()):
-            case (_Rank.UPDATE, stamp, *_):
-                return stamp
-        return 0
+    def past_of(self, column: str, writes: Sequence[Written]) -> Followed:
+        """Return what a migration follows if it replaces these writes."""
+        winner = self.winner(column, writes)
+        if winner is None:
+            return Followed()
+        dot, stamp, _ = winner
+        if stamp >= WEAK_STAMP_MAX:
+            return Followed(stamp) if self._is_update(dot) else Followed()
+        user_stamp, migrations = self._generations.followed_by(column, dot)
+        return Followed(user_stamp, migrations + self._is_update(dot))
+
+    @property
+    def is_from_user(self) -> bool:
+        return any(map(self._is_from_user, self.creations))
+
+    def _is_from_user(self, creation: Written) -> bool:
+        """Whether a user has inserted this row, or one that migrations have replaced by it."""
+        dot, stamp, _ = creation
+        return stamp >= WEAK_STAMP_MAX or self._generations.of_mark(dot).follows_user
+
+    def _is_update(self, dot: Dot) -> bool:
+        return dot > self._ends.get(dot & INDEX_MASK, 0)
 
     def _rank(self, column: str, write: Written, writes: Sequence[Written]) -> tuple[int, ...]:
         """The highest one wins. A write to a deleted row has no rank."""
         dot, stamp, _ = write
-        is_update = dot > self._ends.get(dot & INDEX_MASK, 0)
+        is_update = self._is_update(dot)
         own = self._generations.of_mark(dot)
         seen = self._generations.of_update(column, dot) if is_update else [own.number]
         generation = max(self.live.intersection(seen), default=None)
         if generation is None or (is_update and self._has_seen_only_deleted(generation, writes)):
             return ()
         if stamp < WEAK_STAMP_MAX:
-            # The place in the app's history, whenever each machine has run it. Weak timestamps fall with time.
-            place = generation, is_update, stamp
-            if followed := self._generations.followed_by(column, dot):
-                return _Rank.UPDATE, followed, *place
-            rows = [own] if dot & INDEX_MASK in self._ends else self._created_as(generation).values()
-            return _Rank.MIGRATION, any(it.follows_user for it in rows), *place
+            followed = self._generations.followed_by(column, dot)
+            place = generation, is_update, followed.migrations, stamp  # weak timestamps fall with time
+            if followed.user_stamp:
+                return _Rank.UPDATE, followed.user_stamp, *place
+            creations = self._created_as(generation)
+            written = [creations[dot & INDEX_MASK]] if dot & INDEX_MASK in creations else creations.values()
+            return _Rank.MIGRATION, any(map(self._is_from_user, written)), *place
         if is_update:
             return _Rank.UPDATE, stamp
         if generation == FIRST or own.is_unshared:
             return _Rank.FIRST_INSERT, generation != FIRST, -stamp
         return _Rank.REUSING_INSERT, stamp
 
-    def _created_as(self, generation: int) -> dict[int, Generation]:
-        """Return the marks of the creations with that generation, by actor."""
-        marks = {dot & INDEX_MASK: self._generations.of_mark(dot) for dot, _, _ in self.creations}
-        return {actor: mark for actor, mark in marks.items() if mark.number == generation}
-
-    @property
-    def is_from_user(self) -> bool:
-        """Whether a user has inserted this row, or one that migrations have replaced by it."""
+    def _created_as(self, generation: int) -> dict[int, Written]:
+        """Return the creations with that generation, by actor."""
         of_mark = self._generations.of_mark
-        return any(stamp >= WEAK_STAMP_MAX or of_mark(dot).follows_user for dot, stamp, _ in self.creations)
+        return {it[0] & INDEX_MASK: it for it in self.creations if of_mark(it[0]).number == generation}
 
     def _has_seen_only_deleted(self, generation: int, writes: Sequence[Written]) -> bool:
         """Whether the updates of ``generation`` in a register belong to a row that was deleted or replaced.

@@ -7,8 +7,8 @@ generation 1 on:
 - ``parts/ID/generation`` is written with each creation and each tombstone of the row. It is a ``Generation``.
 - ``parts/ID/update:…`` is written with each update of a cell, and lists the generations that its author has seen.
 
-In any generation, ``parts/ID/follows:…`` is written with a cell that a migration puts in place of a user's update. It
-has that update's timestamp.
+In any generation, ``parts/ID/follows:…`` is written with a cell that a migration puts in place of an update. It is a
+``Followed``.
 
 A register has at most one write of each actor. So a mark belongs to the write of the same actor that it accompanies,
 and whatever replaces one of them replaces both.
@@ -61,10 +61,20 @@ class Generation(NamedTuple):
     follows_user: bool = False
 
 
+class Followed(NamedTuple):
+    """The past of a cell that a migration has written.
+
+    ``user_stamp`` is the timestamp of the last update by a user, or 0. ``migrations`` have updated it since.
+    """
+
+    user_stamp: int = 0
+    migrations: Annotated[int, msgspec.Meta(ge=0, le=GENERATION_MAX)] = 0
+
+
 _UNMARKED = Generation(FIRST)
 _decode_generation = msgspec.msgpack.Decoder(Generation).decode
 _decode_numbers = msgspec.msgpack.Decoder(list[int]).decode
-_decode_stamp = msgspec.msgpack.Decoder(int).decode
+_decode_followed = msgspec.msgpack.Decoder(Followed).decode
 
 
 class GenerationMarks:
@@ -91,9 +101,8 @@ class GenerationMarks:
     def of_update(self, column: str, dot: Dot) -> list[int]:
         return self._of_cell(_cell_key(_UPDATE, column), dot, _decode_numbers, [FIRST])
 
-    def followed_by(self, column: str, dot: Dot) -> int:
-        """Return the timestamp of the user's update that this write of a migration has replaced, or 0."""
-        return self._of_cell(_cell_key(_FOLLOWS, column), dot, _decode_stamp, 0)
+    def followed_by(self, column: str, dot: Dot) -> Followed:
+        return self._of_cell(_cell_key(_FOLLOWS, column), dot, _decode_followed, Followed())
 
     def _of_cell(self, key: str, dot: Dot, decode: Callable[[bytes], T], default: T) -> T:
         for actor, raw in self._writes(key):
@@ -158,6 +167,7 @@ def mark_updates(doc: DocumentWriter, key: str, id: str, first: int) -> None:
                 assign(doc, (TABLE_MARKS + key, PARTS, id, _cell_key(_UPDATE, column)), seen)
 
 
-def mark_followed(doc: DocumentWriter, key: str, id: str, stamps: Mapping[str, int]) -> None:
-    for column, stamp in stamps.items():
-        assign(doc, (TABLE_MARKS + key, PARTS, id, _cell_key(_FOLLOWS, column)), stamp)
+def mark_followed(doc: DocumentWriter, key: str, id: str, cells: Mapping[str, Followed]) -> None:
+    for column, followed in cells.items():
+        if any(followed):
+            assign(doc, (TABLE_MARKS + key, PARTS, id, _cell_key(_FOLLOWS, column)), [*followed])

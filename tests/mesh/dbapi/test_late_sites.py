@@ -16,6 +16,7 @@ from tests.mesh.dbapi.sites import meet, rows, seen_generations, settle, togethe
 
 USERS = "CREATE TABLE IF NOT EXISTS user (id INTEGER PRIMARY KEY, password, token)"
 SEED = "INTO user VALUES (1, 'changeme', random()), (2, 'demo', random())"
+SEEDS = [*range(4), *(pytest.param(it, marks=pytest.mark.soak) for it in range(4, 200))]
 
 
 @pytest.mark.parametrize(
@@ -47,11 +48,19 @@ def test_initial_rows_replace_nothing(hall, van, tmp_path, start, deletes):
         assert rows(dbs[0], "SELECT * FROM user") == merged
 
 
-@pytest.mark.parametrize("form", ["{}", "BEGIN; {}; UPDATE user SET password = trim(password); COMMIT"])
+@pytest.mark.parametrize(
+    "form",
+    [
+        "{add}; {fill}",
+        "BEGIN; {add}; {fill}; UPDATE user SET password = trim(password); COMMIT",
+        "{add}; BEGIN; {fill}, password = trim(password); INSERT INTO applied VALUES (2); COMMIT",
+        "{add}; {fill} WHERE id = 2; {fill} WHERE id = 1",
+    ],
+)
 def test_a_backfill_replaces_no_edit(hall, van, form):
-    hall.offline(f"{USERS}; INSERT INTO user VALUES (1, ' a', 0), (2, ' b', 0)")
+    hall.offline(f"{USERS}; INSERT INTO user VALUES (1, ' a', 0), (2, ' b', 0); CREATE TABLE applied (n PRIMARY KEY)")
     meet(hall, van)
-    migration = form.format("ALTER TABLE user ADD COLUMN hint; UPDATE user SET hint = 'none'")
+    migration = form.format(add="ALTER TABLE user ADD COLUMN hint", fill="UPDATE user SET hint = 'none'")
     hall.offline(f"{migration}; UPDATE user SET hint = 'pet', password = 'new' WHERE id = 1")
     van.offline(migration)
     with together(hall, van) as dbs:
@@ -81,6 +90,31 @@ def test_a_conversion_at_both_sites_keeps_the_edits_of_both(hall, van, conversio
         dbs[0].executescript("UPDATE user SET password = 'later'; DELETE FROM user WHERE id = 3")
         settle(hall, van)
         assert rows(dbs[1], "SELECT password FROM user") == [("later",), ("later",)]
+
+
+def test_an_earlier_migration_does_not_undo_a_later_one(hall, van):
+    hall.offline("CREATE TABLE tax (rate, version); INSERT INTO tax VALUES (16, 1)")
+    meet(hall, van)
+    second = "BEGIN; ALTER TABLE tax ADD COLUMN a; UPDATE tax SET rate = 19, version = 2; COMMIT"
+    third = "BEGIN; ALTER TABLE tax ADD COLUMN b; UPDATE tax SET rate = 21, version = 3; COMMIT"
+    van.offline(second)
+    time.sleep(1)  # the timestamps of migrations count seconds
+    hall.offline(f"{second}; {third}")
+    with together(hall, van) as dbs:
+        for db in dbs:
+            assert rows(db, "SELECT rate, version FROM tax") == [(21, 3)]
+
+
+@pytest.mark.parametrize("repeats", [1, 2])
+def test_a_new_site_with_older_code_does_not_bring_back_a_dropped_index(hall, van, repeats):
+    index = "CREATE UNIQUE INDEX by_token ON user (token)"
+    hall.offline(f"{USERS};" + f"{index}; DROP INDEX by_token;" * repeats)
+    van.offline(f"{USERS}; {index}")
+    with together(hall, van) as dbs:
+        dbs[1].execute("INSERT INTO user VALUES (1, 'a', 0), (2, 'b', 0)")
+        dbs[1].executescript(f"DELETE FROM user; {index}")
+        settle(hall, van)
+        assert rows(dbs[0], "SELECT name FROM sqlite_master WHERE type = 'index'") == [("by_token",)]
 
 
 def test_each_added_column_may_have_a_backfill_of_its_own(hall, van):
@@ -165,7 +199,7 @@ class Replica:
         """Change one column of some rows, by an update or by copying the table."""
         old = self.plain.execute("SELECT * FROM t").fetchall()
         new = [(id, c0 + step * self.is_converted(id, c0), *rest) for id, c0, *rest in old]
-        if step % 2:
+        if step % 4:
             updated = {str(row[0]): {"c0": row[1]} for row, before in zip(new, old, strict=True) if row != before}
             self.commit([SchemaChange("extend", "t", f"CREATE INDEX i{step} ON t (c0)")], updated=updated)
             return
@@ -173,6 +207,17 @@ class Replica:
         create = f"CREATE TABLE t (id INTEGER PRIMARY KEY, {', '.join(self.columns[1:])})"
         schema = [SchemaChange("drop table", "t", "DROP TABLE t"), SchemaChange("create table", "t", create)]
         self.commit(schema, inserted=inserted)
+
+    def work(self, rng, size, values):
+        """Write as users do."""
+        for _ in range(rng.randrange(12)):
+            id = str(rng.randrange(min(size, 20) + 2))
+            if id not in self.ids():
+                self.commit([], inserted={id: (int(id), *(next(values) for _ in self.columns[1:]))})
+            elif rng.random() < 0.4:
+                self.commit([], deleted=[id])
+            else:
+                self.commit([], updated={id: {rng.choice(self.columns[1:]): next(values)}})
 
     def ids(self):
         has_table = rows(self.plain, "SELECT 1 FROM sqlite_master")
@@ -208,7 +253,7 @@ def test_a_site_with_only_the_first_migration_does_not_undo_the_second(order):
         site.plain.close()
 
 
-@pytest.mark.parametrize("seed", [*range(4), *(pytest.param(it, marks=pytest.mark.soak) for it in range(4, 200))])
+@pytest.mark.parametrize("seed", SEEDS)
 def test_sites_that_only_migrate_change_nothing(seed):
     rng = Random(seed)
     clock = count(1_800_000_000_000, 1000).__next__
@@ -222,24 +267,47 @@ def test_sites_that_only_migrate_change_nothing(seed):
     first.is_alone = rng.random() < 0.5
     for step in range(steps):
         first.migrate(step, size, migrated(step))
-        for _ in range(rng.randrange(12)):
-            id = str(rng.randrange(min(size, 20) + 2))
-            if id not in first.ids():
-                first.commit([], inserted={id: (int(id), *(next(values) for _ in first.columns[1:]))})
-            elif rng.random() < 0.4:
-                first.commit([], deleted=[id])
-            else:
-                first.commit([], updated={id: {rng.choice(first.columns[1:]): next(values)}})
+        first.work(rng, size, values)
     for replica in late:
         for step in range(rng.randint(1, steps)):
             replica.migrate(step, size, migrated(step))
-    expected = first.plain.execute("SELECT * FROM t").fetchall()
-    docs = [first.doc, *(replica.doc for replica in late)]
-    for doc in rng.sample(docs, 3):
-        for other in docs:
-            if other is not doc:
-                doc.join(other.snapshot())
-        plains = plain_records(doc, "t", [*map(str, range(size + 2))])
-        assert [tuple(map(plain.get, first.columns)) for plain in plains if plain is not ABSENT] == expected
-    for replica in (first, *late):
+    assert_all_get_the_rows_of(first, [first, *late], size, rng)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_the_latest_revision_wins_whoever_migrates_first(seed):
+    rng = Random(seed)
+    clock = count(1_800_000_000_000, rng.choice([1, 1000])).__next__
+    values = count()
+    replicas = [Replica(name, clock, lambda _, value: value % 3 > 0) for name in rng.sample("abc", 3)]
+    first, *others = replicas
+    shared = rng.randint(1, 5)
+    for step in range(shared):
+        first.migrate(step, 8, values)
+        first.work(rng, 8, values)
+    for replica in replicas:
+        replica.is_alone = False
+    for other in others:
+        other.doc.join(first.doc.snapshot())
+        other.columns = first.columns
+        first.plain.commit()
+        first.plain.backup(other.plain)
+    turns = [replica for replica in replicas for _ in range(rng.randint(1, 6))]
+    rng.shuffle(turns)
+    reached = dict.fromkeys(replicas, shared)
+    for replica in turns:
+        replica.migrate(reached[replica], 8, repeat(-reached[replica]))
+        reached[replica] += 1
+    assert_all_get_the_rows_of(max(replicas, key=reached.get), replicas, 8, rng)
+
+
+def assert_all_get_the_rows_of(winner, replicas, size, rng):
+    expected = winner.plain.execute("SELECT * FROM t").fetchall()
+    for replica in replicas:
         replica.plain.close()
+    for replica in rng.sample(replicas, len(replicas)):
+        for other in replicas:
+            if other is not replica:
+                replica.doc.join(other.doc.snapshot())
+        plains = plain_records(replica.doc, "t", [*map(str, range(size + 2))])
+        assert [tuple(map(plain.get, winner.columns)) for plain in plains if plain is not ABSENT] == expected
