@@ -148,7 +148,7 @@ def drop_tombstones(doc: DocumentWriter, key: str, ids: list[str]) -> list[str]:
     tombstones = {id: mark_contents(marks, id, is_tombstone=True) for id in ids}
     generations = {} if parts is None else {id: parts_contents(parts, id) for id in with_parts}
     others = [slot for slot in (doc._root.children.get(key), *other_marks(doc, key)) if slot is not parts]
-    usual = first_absent([id for id in ids if tombstones[id] and generations.get(id, True)], others)
+    usual = first_absent([id for id in ids if tombstones[id] and (id not in with_parts or generations[id])], others)
     for section, store, found in ((PARTS, parts, generations), (RECORDS, marks, tombstones)):
         entries = {id: contents for id in usual if (contents := found.get(id))}
         if store is not None and entries:
