@@ -63,6 +63,7 @@ write_for_one_turn = attrgetter("_write_for_one_turn")
 # Messages
 at_work = attrgetter("_feeds")
 boxes = attrgetter("_boxes")
+connections = attrgetter("_connections")
 held = attrgetter("_held")
 keyed = attrgetter("_keyed")
 life = attrgetter("_life")

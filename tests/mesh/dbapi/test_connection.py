@@ -73,9 +73,10 @@ def test_a_writer_waits_for_the_turn_and_a_reader_does_not(hall, db):
     db.execute("BEGIN")
     db.execute("INSERT INTO t VALUES (1)")
     with Client(data=hall.folder, node=ALONE, secret=SECRET, timeout=TIMEOUT_S) as impatient:
-        inside.put(inside.live(impatient), timeout_s=0.2)  # only now: it connects at the speed of this machine
         other = dbapi.connect(impatient)
         assert rows(other, "SELECT * FROM t") == []
+        for connection in inside.connections(inside.live(impatient)).values():
+            inside.put(connection, timeout_s=0.2)  # only now: it connects at the speed of this machine
         with pytest.raises(other.OperationalError, match="database is locked") as raised:
             other.execute("INSERT INTO t VALUES (2)")
         assert raised.value.sqlite_errorname == "SQLITE_BUSY"
