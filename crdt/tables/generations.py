@@ -1,8 +1,8 @@
 """Marks that tell apart the rows which one key of a declared table has had. ``declared_merges`` decides by them.
 
 The first row with a key has the generation 0, and needs no mark. Each insert after a delete counts one up, like the
-causal length of Yu and Rostad (2020). So machines that run the same migrations get the same numbers. From the
-generation 1 on:
+causal length of Yu and Rostad (2020). A row that a migration puts back unchanged is not inserted again
+(``declared.changeset``). From the generation 1 on:
 
 - ``parts/ID/generation`` is written with each creation and each tombstone of the row. It is a ``Generation``.
 - ``parts/ID/update:…`` is written with each update of a cell, and lists the generations that its author has seen.
@@ -11,7 +11,7 @@ In any generation, ``parts/ID/follows:…`` is written with a cell that a migrat
 ``Followed``.
 
 A register has at most one write of each actor. So a mark belongs to the write of the same actor that it accompanies,
-and whatever replaces one of them replaces both.
+and whatever replaces one of them replaces both. Only ``follows`` can outlast its write, and an ordinary one ignores it.
 """
 
 from __future__ import annotations
