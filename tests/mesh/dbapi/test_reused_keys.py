@@ -147,6 +147,16 @@ def test_a_new_site_that_rebuilds_a_table_undoes_no_work(hall, van, at_hall, at_
         assert guests(hall, dbs[0]) == guests(van, dbs[1]) == [(1, names[0], 0), (2, names[1], 1)]
 
 
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="only the new site's rebuild counts a generation up")
+def test_a_rebuild_that_changes_a_row_only_at_a_new_site_keeps_its_first_values(hall, van):
+    start = f"BEGIN; {GUESTS}; INSERT INTO guest VALUES (1, 'Ann', '{{}}'); COMMIT"
+    hall.offline(f"{start.format('first')}; UPDATE guest SET name = 'JO'; BEGIN; {UPPER}; COMMIT")
+    time.sleep(1)  # the timestamps of migrations count seconds
+    van.offline(f"{start.format('second')}; BEGIN; {UPPER}; COMMIT")
+    with together(hall, van) as (db, _):
+        assert guests(hall, db) == [(1, "JO", "first")]
+
+
 @pytest.mark.parametrize("at_hall", [UPPER, ""], ids=["both", "only there"])
 def test_a_new_site_that_rebuilds_without_a_transaction_replaces_no_edit(hall, van, at_hall):
     hall.offline(f"BEGIN; {START}; COMMIT; UPDATE guest SET paid = 1; {at_hall}")
