@@ -156,3 +156,9 @@ def flat_model(fields: list[FieldOutline]) -> OutlinedModel:
     """Return the model of records that have a register for each of ``fields``."""
     shapes = (ShapeOutline("map", {field.key: 1 for field in fields}), ShapeOutline("register"))
     return outlined_model(Outline(shapes, TypeOutline("structure", fields=tuple(fields)), is_complete=True).encode())
+
+
+@lru_cache(DECLARATIONS_CACHED)
+def untyped_model(columns: tuple[str, ...]) -> OutlinedModel:
+    """SQLite has checked the values. Without defaults, a column that a record lacks is always written."""
+    return flat_model([FieldOutline(name, name, TypeOutline("any")) for name in columns])

@@ -2,7 +2,7 @@
 
 The first row with a key has the generation 0, and needs no mark. Each insert after a delete counts one up, like the
 causal length of Yu and Rostad (2020). A row that a migration puts back unchanged is not inserted again
-(``declared.changeset``). From the generation 1 on:
+(``declared.commit``). From the generation 1 on:
 
 - ``parts/ID/generation`` is written with each creation and each tombstone of the row. It is a ``Generation``.
 - ``parts/ID/update:…`` is written with each update of a cell, and lists the generations that its author has seen.

@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any
 from gossamer.crdt.core.marks import TABLE_MARKS, is_reserved
 from gossamer.crdt.core.root_errors import TryAgain
 from gossamer.crdt.declared.catalog import dropped_tables, read_catalog
-from gossamer.crdt.declared.changeset import Changeset, write_changeset
+from gossamer.crdt.declared.changeset import Changeset
+from gossamer.crdt.declared.commit import write_changeset
 from gossamer.crdt.declared.report import findings_in
 from gossamer.crdt.declared.syntax import folded
 from gossamer.crdt.tables.declared_names import has_declarations, was_declared

@@ -8,7 +8,8 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from gossamer.crdt.core.root_errors import TryAgain
-from gossamer.crdt.declared.changeset import Changeset, untyped_model
+from gossamer.crdt.declared.catalog import untyped_model
+from gossamer.crdt.declared.changeset import Changeset
 from gossamer.crdt.tables.declared_names import CATALOG
 from gossamer.crdt.tables.sql_tables import ID_COLUMN
 from gossamer.mesh.base.callbacks import log

@@ -206,7 +206,7 @@ def test_a_row_may_have_several_large_values(db):
 
 
 def test_a_table_that_is_created_again_is_empty(db, monkeypatch):
-    monkeypatch.setattr("gossamer.crdt.declared.changeset.DROPPED_TOGETHER_MAX", 5)
+    monkeypatch.setattr("gossamer.crdt.declared.commit.DROPPED_TOGETHER_MAX", 5)
     for count in (3, 50, 0):
         db.executescript("BEGIN; DROP TABLE IF EXISTS t; CREATE TABLE t (id INTEGER PRIMARY KEY, n)")
         db.executemany("INSERT INTO t VALUES (?, ?)", [(id, count) for id in range(count)])

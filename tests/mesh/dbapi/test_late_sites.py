@@ -9,7 +9,8 @@ from random import Random
 import pytest
 
 from gossamer.crdt import Document
-from gossamer.crdt.declared.changeset import Changeset, RowChanges, SchemaChange, write_changeset
+from gossamer.crdt.declared.changeset import Changeset, RowChanges, SchemaChange
+from gossamer.crdt.declared.commit import write_changeset
 from gossamer.crdt.tables.flat import plain_records
 from gossamer.crdt.tables.reading import ABSENT
 from tests.mesh.dbapi.sites import meet, rows, seen_generations, settle, together

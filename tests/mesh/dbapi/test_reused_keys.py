@@ -10,7 +10,8 @@ import pytest
 
 from gossamer.crdt import Document, HistoryCut
 from gossamer.crdt.core.root_errors import TryAgain
-from gossamer.crdt.declared.changeset import Changeset, RowChanges, SchemaChange, write_changeset
+from gossamer.crdt.declared.changeset import Changeset, RowChanges, SchemaChange
+from gossamer.crdt.declared.commit import write_changeset
 from gossamer.crdt.tables.flat import plain_records
 from gossamer.crdt.tables.reading import ABSENT
 from tests.crdt.test_table_expiry import Disk
