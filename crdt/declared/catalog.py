@@ -5,6 +5,8 @@ write the same fields, and all others merge as their union. The value is a posit
 
 DROP INDEX leaves a tombstone beside that field, so that a new replica with older code does not bring the index back.
 The same statement then gets the next field.
+
+The record ``USER_VERSION`` has a field that is named by the number. Of concurrent ones, the highest counts.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ from gossamer.crdt.declared.ddl import IndexDefinition, definition_in
 from gossamer.crdt.declared.declaration import DECLARATIONS_CACHED, Declaration, merged
 from gossamer.crdt.declared.syntax import folded, name_of, parse
 from gossamer.crdt.engine.writer import DocumentWriter
-from gossamer.crdt.tables.declared_names import CATALOG, OWN_PREFIX, has_declarations
+from gossamer.crdt.tables.declared_names import CATALOG, HAS_HAD_ROWS, OWN_PREFIX, has_declarations
 from gossamer.crdt.tables.flat import plain_record
 from gossamer.crdt.tables.generations import mark_updates
 from gossamer.crdt.tables.outline import FieldOutline, Outline, ShapeOutline, TypeOutline
@@ -32,6 +34,7 @@ from gossamer.crdt.types.map import MapStore, delete
 from gossamer.crdt.types.register import assign
 
 DROPPED = "dropped:"
+USER_VERSION = OWN_PREFIX + "user_version"
 
 
 class Problem(NamedTuple):
@@ -61,6 +64,8 @@ def read_catalog(doc: DocumentWriter) -> Catalog:
         return True
 
     for key in ids_in(doc, CATALOG) if has_declarations(doc) else ():
+        if key == USER_VERSION:
+            continue
         declaration, skipped = merged(key, tuple(sql for _, _, sql in _statements(doc, key)))
         catalog.problems.extend(Problem(key, f"{it.sql!r:.200} does not apply: {it.reason}") for it in skipped)
         if declaration is not None and claim(key, "table", key):
@@ -77,6 +82,11 @@ def is_declared(doc: DocumentWriter, key: str) -> bool:
 def dropped_tables(doc: DocumentWriter) -> list[str]:
     marks = doc.find((TABLE_MARKS + CATALOG, RECORDS), MapStore)
     return [] if marks is None else [key for key in marks.keys_in_order() if not is_declared(doc, key)]
+
+
+def user_version(doc: DocumentWriter) -> int:
+    record = plain_record(doc, CATALOG, USER_VERSION)
+    return max((it for it in record.values() if type(it) is int), default=0) if type(record) is dict else 0
 
 
 def _statements(doc: DocumentWriter, key: str) -> list[tuple[int, str, str]]:
@@ -97,13 +107,35 @@ def add_statement(doc: DocumentWriter, key: str, sql: str) -> None:
     stored = StoredRecord(doc, CATALOG, key)
     value: Value = [max((position for position, _, _ in _statements(doc, key)), default=0) + 1, sql]
     if stored.value is ABSENT:
-        shape = Shape()
-        shape.kind = "map"
-        shape.entries = REGISTER
-        RecordWriter(stored, shape).create({key_for(sql): value})
+        _create(stored, key_for(sql), value)
     else:
         fields = chain([key_for(sql)], (key_for([sql, drops]) for drops in count(1)))
         _write_field(doc, key, next(field for field in fields if DROPPED + field not in stored.value), value)
+
+
+def note_rows(doc: DocumentWriter, key: str) -> bool:
+    """Call it before writing rows, so that the table outlasts a drop that has not seen it. False if it is absent."""
+    record = plain_record(doc, CATALOG, key)
+    if type(record) is dict and HAS_HAD_ROWS not in record:
+        _write_field(doc, key, HAS_HAD_ROWS, True)
+    return record is not ABSENT
+
+
+def set_user_version(doc: DocumentWriter, version: int) -> None:
+    stored = StoredRecord(doc, CATALOG, USER_VERSION)
+    if type(stored.value) is not dict:
+        _create(stored, str(version), version)
+    elif version != user_version(doc):
+        for field in stored.value:
+            delete(doc, (CATALOG, USER_VERSION, field))
+        _write_field(doc, USER_VERSION, str(version), version)
+
+
+def _create(stored: StoredRecord, field: str, value: Value) -> None:
+    shape = Shape()
+    shape.kind = "map"
+    shape.entries = REGISTER
+    RecordWriter(stored, shape).create({field: value})
 
 
 def _write_field(doc: DocumentWriter, key: str, field: str, value: Value) -> None:

@@ -8,9 +8,9 @@ import msgspec
 
 
 class SchemaChange(msgspec.Struct, frozen=True, array_like=True):
-    """``text`` is the statement, or the name of the index that is dropped."""
+    """``text`` is the statement, the name of the index that is dropped, or the ``user_version``, which has no table."""
 
-    action: Literal["create table", "extend", "drop table", "drop index"]
+    action: Literal["create table", "extend", "drop table", "drop index", "set version"]
     table: str
     text: str = ""
 
@@ -39,6 +39,11 @@ class Changeset(msgspec.Struct, frozen=True, array_like=True):
     schema: list[SchemaChange]
     rows: list[RowChanges]
     is_migration: bool = False  # then it loses to all concurrent writes
+
+    @property
+    def version(self) -> int | None:
+        """The ``user_version`` that it sets."""
+        return next((int(change.text) for change in reversed(self.schema) if change.action == "set version"), None)
 
     @property
     def only_deletes(self) -> bool:

@@ -32,6 +32,7 @@ from gossamer.crdt.tables.generations import (
 from gossamer.crdt.tables.reading import ABSENT, StoredRecord, ids_in
 from gossamer.crdt.tables.row_deletes import delete_usual_rows, drop_tombstones
 from gossamer.crdt.tables.rows import Rows
+from gossamer.crdt.tables.user_versions import note_version
 from gossamer.crdt.tables.writing import expand_plain_value
 from gossamer.crdt.types.map import MapStore, delete
 from gossamer.crdt.types.register import assign
@@ -85,19 +86,25 @@ def _emptied_tables(doc: Document, changeset: Changeset) -> list[str]:
 
 
 def _write(doc: Document, changeset: Changeset, emptied: list[str], author: _Author) -> None:
+    if changeset.schema or changeset.is_migration:
+        if changeset.version is not None:
+            catalog.set_user_version(doc, changeset.version)
+        note_version(doc, catalog.user_version(doc))
     for change in changeset.schema:
         match change.action:
             case "create table":
                 catalog.add_statement(doc, check_key(change.table), change.text)
             case "extend":
-                _require_declared(doc, change.table)
+                if not catalog.is_declared(doc, change.table):
+                    raise _dropped_error(change.table)
                 catalog.add_statement(doc, change.table, change.text)
             case "drop index":
                 catalog.remove_index(doc, change.table, change.text)
             case "drop table":
                 catalog.remove_table(doc, change.table)
     for rows in changeset.rows:
-        _require_declared(doc, rows.table)
+        if not catalog.note_rows(doc, rows.table):
+            raise _dropped_error(rows.table)
         try:
             _write_rows(doc, rows, author, is_emptied=rows.table in emptied)
         except InvalidValue as wrong:
@@ -105,9 +112,8 @@ def _write(doc: Document, changeset: Changeset, emptied: list[str], author: _Aut
             raise
 
 
-def _require_declared(doc: Document, key: str) -> None:
-    if not catalog.is_declared(doc, key):
-        raise TryAgain(f"another machine has dropped the table {key!r:.80} meanwhile")
+def _dropped_error(key: str) -> TryAgain:
+    return TryAgain(f"another machine has dropped the table {key!r:.80} meanwhile")
 
 
 def _write_rows(doc: Document, rows: RowChanges, author: _Author, *, is_emptied: bool) -> None:

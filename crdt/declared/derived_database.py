@@ -9,7 +9,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from gossamer.crdt.declared.catalog import read_catalog
+from gossamer.crdt.declared.catalog import read_catalog, user_version
 from gossamer.crdt.declared.derived_schema import (
     DECLARED_SQL,
     GENERATIONS,
@@ -139,6 +139,7 @@ class DerivedDatabase:
         loose = {key: _decode_rules(rules) for key, (_, rules, _) in saved.items()}
         loose |= {key: table.loose for key, table in self._tables.items()}
         schemas = table_schemas(read_catalog(doc), loose)
+        version = user_version(doc)
         kept = {key for key, schema in schemas.items() if signatures.get(key) == schema.signature} - self._rebuilt
         self._rebuilt = set()
         # All that goes is dropped first, since a name may pass from one table to another.
@@ -163,6 +164,8 @@ class DerivedDatabase:
             for sql in schema.indexes.values():
                 if sql not in present:
                     yield partial(self._create_index, key, sql)
+        if run("PRAGMA user_version").fetchall() != [(version,)]:
+            run(f"PRAGMA user_version = {version}")
         declared = {pair for schema in schemas.values() for pair in schema.declared_sql.items()}
         if declared != {*run(f"SELECT * FROM {DECLARED_SQL}")}:
             run(f"DELETE FROM {DECLARED_SQL}")

@@ -20,7 +20,7 @@ class MigratedRow:
 
     def __init__(self, stored: StoredRecord) -> None:
         self._stored = stored
-        self._merge = stored.merge or RowMerge(stored.creations, GenerationMarks(None), is_declaration=False)
+        self._merge = stored.merge or RowMerge(stored.doc, stored.creations, GenerationMarks(None))
 
     @property
     def is_from_user(self) -> bool:

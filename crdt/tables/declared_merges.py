@@ -5,29 +5,34 @@ latest writes, those would replace what users have done since. On one database t
 had no effect, so here it loses too. A migration's writes have a weak timestamp, and lose to all that is concurrent,
 even to a delete. But one that replaces a user's update takes its rank, since it may be computed from that.
 
-Among themselves, migrations rank by their place in the history of the cell, whenever each machine has run them. So a
-later revision wins, and only of two runs of the same one the earlier.
+Among themselves, migrations rank by their ``user_version``, and then by their place in the history of the cell,
+whenever each machine has run them. So a later revision wins, and only of two runs of the same one the earlier. Initial
+rows rank below all of that, since a new machine may insert them under its latest version.
 
 A key that is used again after a delete is a new row, with the next *generation* (``generations``). A delete ends the
 updates of the generation that it has seen, and of no later one. Concurrent inserts of a key are one row.
 
 A new machine counts generations too, as when a migration rebuilds a table. But those rows have only replaced its own,
 so they yield to the work of users elsewhere as its initial rows do (``Generation.is_unshared``).
-
-A table's record in the catalog has generations too. Only the latest counts, so old code adds nothing to a table that
-was dropped and created again. But no creation loses to a mere drop, which would take the rows of a new table.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import IntEnum
+from typing import Any, TypeAlias
 
 from gossamer.crdt.core.clock import INDEX_MASK, Dot
 from gossamer.crdt.core.hlc import WEAK_STAMP_MAX
 from gossamer.crdt.core.rows import PACKED_NONE
+from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.tables.declared_names import HAS_HAD_ROWS
 from gossamer.crdt.tables.generations import FIRST, Followed, Generation, GenerationMarks
+from gossamer.crdt.tables.user_versions import version_of
+from gossamer.crdt.types.map import MapStore
 from gossamer.crdt.types.register import Written
+
+_Marks: TypeAlias = dict[Written, Generation]
 
 
 class _Rank(IntEnum):
@@ -44,25 +49,22 @@ class RowMerge:
     any, the row is absent.
     """
 
-    __slots__ = ("_ends", "_generations", "_replaced_below", "creations", "live")
+    __slots__ = ("_doc", "_ends", "_generations", "_replaced_below", "creations", "live")
 
-    def __init__(self, marks: Sequence[Written], generations: GenerationMarks, *, is_declaration: bool) -> None:
+    def __init__(self, doc: DocumentWriter, marks: Sequence[Written], generations: GenerationMarks) -> None:
+        self._doc = doc
         self._generations = generations
-        self._ends = {}  # by actor. A creation's mark follows its cells
-        created: dict[Written, Generation] = {}
-        deleted_below = FIRST
-        has_user_deleted = False
-        for mark in marks:
-            dot, stamp, raw = mark
-            generation = generations.of_mark(dot)
-            if raw == PACKED_NONE:
-                deleted_below = max(deleted_below, generation.number + 1)
-                has_user_deleted |= stamp >= WEAK_STAMP_MAX
-                continue
-            self._ends[dot & INDEX_MASK] = dot
-            created[mark] = generation
-            if stamp >= WEAK_STAMP_MAX and not generation.is_unshared:
-                deleted_below = max(deleted_below, generation.number)
+        created = {mark: generations.of_mark(mark[0]) for mark in marks if mark[2] != PACKED_NONE}
+        deleted = {mark: generations.of_mark(mark[0]) for mark in marks if mark[2] == PACKED_NONE}
+        self._ends = {dot & INDEX_MASK: dot for dot, _, _ in created}  # by actor. A creation's mark follows its cells
+        self.live, self._replaced_below = self._find_live(created, deleted)
+        self.creations = [mark for mark, generation in created.items() if generation.number in self.live]
+
+    def _find_live(self, created: _Marks, deleted: _Marks) -> tuple[set[int], int]:
+        """Return the live generations, and the one below which all were deleted or replaced."""
+        shared = [it.number for (_, stamp, _), it in created.items() if stamp >= WEAK_STAMP_MAX and not it.is_unshared]
+        deleted_below = max([FIRST, *shared, *(it.number + 1 for it in deleted.values())])
+        has_user_deleted = any(stamp >= WEAK_STAMP_MAX for _, stamp, _ in deleted)
 
         def is_live(stamp: int, generation: Generation) -> bool:
             if stamp >= WEAK_STAMP_MAX:
@@ -70,13 +72,8 @@ class RowMerge:
             is_initial = generation.is_unshared and not generation.follows_user
             return generation.number >= deleted_below and not (is_initial and has_user_deleted)
 
-        if is_declaration:
-            deleted_below = max((it.number for it in created.values()), default=FIRST)
-            self.live = {deleted_below} if created else set()
-        else:
-            self.live = {it.number for (_, stamp, _), it in created.items() if is_live(stamp, it)}
-        self._replaced_below = max([deleted_below, *self.live])
-        self.creations = [mark for mark, generation in created.items() if generation.number in self.live]
+        live = {it.number for (_, stamp, _), it in created.items() if is_live(stamp, it)}
+        return live, max([deleted_below, *live])
 
     def winner(self, column: str, writes: Sequence[Written]) -> Written | None:
         """Return the write that counts, or None if all belong to deleted rows.
@@ -120,7 +117,9 @@ class RowMerge:
             return ()
         if stamp < WEAK_STAMP_MAX:
             followed = self._generations.followed_by(column, dot)
-            place = generation, is_update, followed.migrations, stamp  # weak timestamps fall with time
+            is_contested_change = len(writes) > 1 and (is_update or generation != FIRST)
+            version = max(version_of(self._doc, dot), 0) if is_contested_change else 0
+            place = version, generation, is_update, followed.migrations, stamp  # weak timestamps fall with time
             if followed.user_stamp:
                 return _Rank.UPDATE, followed.user_stamp, *place
             creations = self._created_as(generation)
@@ -146,3 +145,29 @@ class RowMerge:
             return False
         inserters = {dot & INDEX_MASK for dot, _, _ in writes if dot <= self._ends.get(dot & INDEX_MASK, 0)}
         return inserters.issuperset(self._created_as(generation))
+
+
+class DeclarationMerge(RowMerge):
+    """The record of a table in the catalog, whose fields are in ``store``.
+
+    Only the latest generation counts, so old code adds nothing to a table that was dropped and created again. A drop
+    also ends a concurrent creation, as by a new machine with older code, unless that table has had rows. The new
+    machine may equally be the one that drops, and must not take the rows of all others.
+
+    A new machine may create the latest schema at once. So a creation with a higher ``user_version`` always counts.
+    """
+
+    __slots__ = ("_has_had_rows",)
+
+    def __init__(self, doc: DocumentWriter, marks: Sequence[Written], generations: GenerationMarks, store: Any) -> None:
+        self._has_had_rows = type(store) is MapStore and store.shown(HAS_HAD_ROWS) is not None
+        super().__init__(doc, marks, generations)
+
+    def _find_live(self, created: _Marks, deleted: _Marks) -> tuple[set[int], int]:
+        # Each mark ends the generations below a number, up to its version.
+        ends = [(it.number, version_of(self._doc, dot)) for (dot, _, _), it in created.items()]
+        all_ends = ends
+        live = {
+            number for number, version in ends if not any(number < end and version <= last for end, last in all_ends)
+        }
+        return live, max(live, default=FIRST)

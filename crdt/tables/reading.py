@@ -44,7 +44,7 @@ from gossamer.crdt.defaults.copies import copies_at, excess
 from gossamer.crdt.defaults.marks import Keys, group_of, shown_at
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.sequence.nested import REVIVED, ListStore
-from gossamer.crdt.tables.declared_merges import RowMerge
+from gossamer.crdt.tables.declared_merges import DeclarationMerge, RowMerge
 from gossamer.crdt.tables.declared_names import CATALOG, has_generations
 from gossamer.crdt.tables.generations import GenerationMarks
 from gossamer.crdt.tables.item_marks import ItemMarks, lists_in
@@ -159,8 +159,11 @@ class StoredRecord:
         edits = None if section is None else section.child(id, MapStore)
         if mark is not None and mark.last is not None:
             writes = mark.ordered(self.doc.actors)[::-1] if mark.more else mark.writes
-            if (mark.more or edits is not None) and has_generations(self.doc, self.path[0]):
-                self.merge = RowMerge(writes, GenerationMarks(edits), is_declaration=self.path[0] == CATALOG)
+            if has_generations(self.doc, self.path[0]) and (mark.more or edits is not None or self._has_conflicts()):
+                if self.path[0] == CATALOG:
+                    self.merge = DeclarationMerge(self.doc, writes, GenerationMarks(edits), self.store)
+                else:
+                    self.merge = RowMerge(self.doc, writes, GenerationMarks(edits))
                 self.creations = self.merge.creations
             else:
                 self.creations = [(dot, stamp, raw) for dot, stamp, raw in writes if raw != _DELETED]
@@ -181,6 +184,10 @@ class StoredRecord:
                     is_removed = not all(part.kind for part in parts)
                     self.parts[winner.path] = None if is_removed else winner.kind
         return True
+
+    def _has_conflicts(self) -> bool:
+        cells = self.store.stores() if type(self.store) is MapStore else ()
+        return any(type(cell) is RegisterStore and cell.more for cell in cells)
 
     def _add_trashed_creations(self, trash_mark: RegisterStore) -> None:
         actors = self.doc.actors

@@ -5,6 +5,7 @@ space's turn and SQLite's write lock, so constraints, upserts and savepoints are
 changed, rolls SQLite back, and sends that to the node, which alone commits to the file.
 
 - ``connection`` and ``cursor`` have the interface of ``sqlite3``, and ``session`` runs their statements.
+  ``scripts`` groups those of ``executescript``.
 - ``statements`` and ``pragmas`` tell what a statement does, and ``inserts`` makes it generate keys.
 - ``client_file`` opens the file, and ``class_tables`` reads the tables that have a class.
 - ``transaction`` holds the turn, ``schema_changes`` runs its DDL, and ``capture`` finds its changes.

@@ -7,8 +7,8 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Self
 
 from gossamer.mesh.dbapi.results import Result
+from gossamer.mesh.dbapi.scripts import run_script
 from gossamer.mesh.dbapi.session import Call
-from gossamer.mesh.dbapi.statements import statements_in
 
 if TYPE_CHECKING:
     from gossamer.mesh.dbapi.connection import Connection
@@ -50,9 +50,7 @@ class Cursor:
         self._result = _NO_RESULT
         if connection._autocommit not in (True, False):
             connection.commit()
-        begins = connection._begins
-        for sql in statements_in(script):
-            connection._session.execute(sql, Call(), begins if begins == "all" else "none")
+        run_script(connection._session, script, "all" if connection._begins == "all" else "none")
         return self
 
     def _execute(self, sql: str, parameters: Any, is_many: bool) -> None:

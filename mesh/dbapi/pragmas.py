@@ -8,6 +8,8 @@ from gossamer.crdt.declared.syntax import Item, folded, qualified_name
 from gossamer.crdt.tables.declared_names import OWN_PREFIX
 from gossamer.mesh.dbapi.errors import ONLY_A_COPY, refusal
 
+USER_VERSION = "user_version"
+
 # Their results differ from the declaration while a constraint is loose.
 _DESCRIPTIONS = {"foreign_key_list", "index_info", "index_list", "index_xinfo"}
 _QUERIES = {"foreign_key_check", "integrity_check", "quick_check", "table_info", "table_list", "table_xinfo"}
@@ -16,12 +18,12 @@ _SETTINGS = {
     *("query_only", "read_uncommitted", "reverse_unordered_selects"),
 }
 _WRITING_ACTIONS = {"incremental_vacuum", "optimize"}
-_STORED = {"application_id", "schema_version", "user_version", "writable_schema"}
+_STORED = {"application_id", "schema_version", "writable_schema"}
 
 
-def pragma_of(sql: str, items: list[Item]) -> tuple[Literal["read", "describe", "setting"], str, str]:
+def pragma_of(sql: str, items: list[Item]) -> tuple[Literal["read", "describe", "setting", "set version"], str, str]:
     """Return the kind, the text and the name of its ``Statement``. Raises ``NotSupportedError``."""
-    _, given, end = qualified_name(items, 1)
+    schema, given, end = qualified_name(items, 1)
     name = folded(given)
     has_value = end < len(items)
     if name in _DESCRIPTIONS:
@@ -34,7 +36,9 @@ def pragma_of(sql: str, items: list[Item]) -> tuple[Literal["read", "describe", 
         return "read", sql, name
     if name in _SETTINGS:
         return "setting", sql, name
-    if name in _STORED:
+    if name == USER_VERSION and schema in ("", "main"):
+        return "set version", sql, name
+    if name in _STORED or name == USER_VERSION:
         raise refusal(f"setting PRAGMA {name}", f"{ONLY_A_COPY}, so keep the value in a table")
     if name == "defer_foreign_keys":
         raise refusal("a deferred constraint", "leave PRAGMA defer_foreign_keys out")

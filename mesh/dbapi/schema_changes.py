@@ -44,6 +44,10 @@ def find(connection: Connection, kind: str, name: str) -> tuple[str, str] | None
 
 
 def _change(connection: Connection, calls: NodeCalls, statement: Statement, parameters: Any) -> SchemaChange | None:
+    if statement.kind == "set version":
+        connection.execute(statement.sql, parameters)
+        ((version,),) = connection.execute("PRAGMA main.user_version").fetchall()
+        return SchemaChange("set version", "", str(version))
     kind = "index" if statement.kind.endswith("index") else "table"
     before = find(connection, kind, statement.name)
     written = _indexed_table(statement.sql) if statement.kind == "create index" else statement.name

@@ -17,6 +17,7 @@ from gossamer.mesh.dbapi.client_file import MASTER, OPEN_TRIES_MAX, ClientFile, 
 from gossamer.mesh.dbapi.errors import USE_THE_CLASS, code_of, refusal, with_code
 from gossamer.mesh.dbapi.inserts import target_of
 from gossamer.mesh.dbapi.node_calls import NodeCalls
+from gossamer.mesh.dbapi.pragmas import USER_VERSION
 from gossamer.mesh.dbapi.results import Result
 from gossamer.mesh.dbapi.statements import Statement, statement_of, without_rollback
 from gossamer.mesh.dbapi.transaction import Transaction
@@ -59,6 +60,8 @@ class Session:
         with self.file.lock:
             if self.file.before_close is not None:
                 self.file.finish_reading()
+            if statement.name == USER_VERSION and statement.kind == "read":
+                self.transaction.migrations.on_version_read()
             if statement.kind == "read" and not self.transaction.is_open:
                 return self._read_alone(statement.sql, call)
             try:
@@ -173,7 +176,7 @@ class Session:
     def _first_write(self, statement: Statement, call: Call, begins: Begins) -> Result:
         stays_open = begins == "all" or (begins == "as in sqlite3" and statement.begins_implicitly)
         if call.is_many and not stays_open:  # SQLite would commit each run by itself. Here they share one commit
-            statement = without_rollback(statement)
+            statement = statement._replace(sql=without_rollback(statement.sql))
         try:
             self._begin()
             result = self._write(statement, call)

@@ -16,10 +16,11 @@ from gossamer.mesh.dbapi.pragmas import pragma_of
 
 STATEMENTS_CACHED = 256
 
-SchemaKind: TypeAlias = Literal["create table", "create index", "add column", "drop table", "drop index"]
+SchemaKind: TypeAlias = Literal["create table", "create index", "add column", "drop table", "drop index", "set version"]
 ControlKind: TypeAlias = Literal["begin", "commit", "rollback", "savepoint", "release", "rollback to"]
 Kind: TypeAlias = Literal["read", "write", "describe", "setting"] | SchemaKind | ControlKind
 
+SCHEMA_KINDS = frozenset(get_args(SchemaKind))
 WRITING_WORDS = ("insert", "replace", "update", "delete")
 _ALEMBIC_COPY = "_alembic_tmp_"  # the prefix of the table that a batch renames as its last step
 _MASTER_NAME = re.compile("sqlite_(temp_)?(master|schema)", re.IGNORECASE)
@@ -73,7 +74,7 @@ def statement_of(sql: str) -> Statement:
 
 def is_schema_change(sql: str) -> bool:
     """Raises like ``statement_of``."""
-    return statement_of(sql).kind in get_args(SchemaKind)
+    return statement_of(sql).kind in SCHEMA_KINDS
 
 
 def _invalid(sql: str) -> Statement:
@@ -89,13 +90,15 @@ def main_keyword_at(items: list[Item]) -> int:
     return next((at for at in after_groups if items[at].symbol not in ("as", ",")), 0)
 
 
-def without_rollback(statement: Statement) -> Statement:
+def without_rollback(sql: str) -> str:
     """Return a write that undoes only itself after a conflict."""
-    items = parse(statement.sql)
+    if "rollback" not in sql.lower():  # parsing takes long
+        return sql
+    items = parse(sql)
     at = main_keyword_at(items) + 1
     if symbols(items[at : at + 2]) != ["or", "rollback"]:
-        return statement
-    return statement._replace(sql=replaced(statement.sql, [Replacement(items[at].start, items[at + 1].end, "")]))
+        return sql
+    return replaced(sql, [Replacement(items[at].start, items[at + 1].end, "")])
 
 
 def _with_declared_schema(sql: str) -> str:

@@ -57,6 +57,7 @@ class Transaction:
         self._references: LooseReferences  # with ``_capture``
         self._new_keys = _NewKeys()
         self._has_schema_changes = False
+        self._has_writes = False
         self._rewritten: BoundedDict[str, str] = BoundedDict(STATEMENTS_CACHED)  # for the present schema
 
     @property
@@ -128,7 +129,9 @@ class Transaction:
                 raise replaced_error()
             connection.rollback()
             if changeset.schema or changeset.rows:
-                self._calls.commit(replace(changeset, is_migration=self.migrations.classify(changeset)))
+                changeset = replace(changeset, is_migration=self.migrations.classify(changeset))
+                self._calls.commit(changeset)
+            self.migrations.on_committed(changeset, has_writes=self._has_writes)
         finally:
             self.rollback()
 
@@ -146,7 +149,7 @@ class Transaction:
             self.is_open = False
             self.savepoints = []
             self.on_undo()
-            self._has_schema_changes = False
+            self._has_schema_changes = self._has_writes = False
 
     def on_undo(self) -> None:
         """Call it after a rollback to a savepoint."""
@@ -177,6 +180,7 @@ class Transaction:
         """Return the text to run for this write, which is the next statement."""
         assert self._capture is not None
         self._capture.begin_statement()
+        self._has_writes = True
         text = self._rewritten.get(sql)
         if text is None:
             text = self._rewritten[sql] = self._rewrite(sql)

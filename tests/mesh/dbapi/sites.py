@@ -6,6 +6,7 @@ from itertools import count
 
 from gossamer import Client, dbapi
 from gossamer.crdt.tables.generations import generations_of
+from gossamer.mesh.dbapi.statements import statements_in
 from tests.mesh.cli.nodes import until
 from tests.mesh.cli.test_up import gossamer, process
 from tests.test_docs import environment
@@ -41,7 +42,7 @@ class Site:
 
     def offline(self, script):
         with self.running() as db:
-            db.executescript(script)
+            each(db, script)
 
     def command(self, *arguments, code=0):
         """Run ``gossamer`` for this directory, and return what it has printed."""
@@ -95,6 +96,12 @@ def meet(*sites):
 def seen_generations(doc, ids):
     """What a connection sends with its changes of these rows of the table "t"."""
     return {id: generation.number for id, generation in generations_of(doc, "t", ids).items()}
+
+
+def each(db, statements):
+    """Run these one by one. ``executescript`` would make one migration of them, if they change the schema."""
+    for statement in statements_in(statements):
+        db.execute(statement)
 
 
 def rows(db, statement, *parameters):

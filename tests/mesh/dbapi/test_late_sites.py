@@ -13,7 +13,7 @@ from gossamer.crdt.declared.changeset import Changeset, RowChanges, SchemaChange
 from gossamer.crdt.declared.commit import write_changeset
 from gossamer.crdt.tables.flat import plain_records
 from gossamer.crdt.tables.reading import ABSENT
-from tests.mesh.dbapi.sites import meet, rows, seen_generations, settle, together
+from tests.mesh.dbapi.sites import each, meet, rows, seen_generations, settle, together
 
 USERS = "CREATE TABLE IF NOT EXISTS user (id INTEGER PRIMARY KEY, password, token)"
 SEED = "INTO user VALUES (1, 'changeme', random()), (2, 'demo', random())"
@@ -30,7 +30,7 @@ SEEDS = [*range(4), *(pytest.param(it, marks=pytest.mark.soak) for it in range(4
 )
 def test_initial_rows_replace_nothing(hall, van, tmp_path, start, deletes):
     with hall.running() as db:
-        db.executescript(f"{start}; UPDATE user SET password = 'secret' WHERE id = 1")
+        each(db, f"{start}; UPDATE user SET password = 'secret' WHERE id = 1")
         if deletes:
             db.execute("DELETE FROM user WHERE id = 2")
         before = rows(db, "SELECT * FROM user")

@@ -47,7 +47,7 @@ def test_the_tutorial_runs_as_typed_and_in_order(tmp_path):
 
 def test_the_examples_of_the_reference_and_the_readme(tmp_path):
     pytest.importorskip("sqlalchemy")
-    (_, reference), *_ = blocks("docs/reference/sql.md")
+    (_, reference), (_, migrations), *_ = blocks("docs/reference/sql.md")
     (readme,) = (text for _, text in blocks("README.md") if text.startswith("# orm.py"))
     (recipe,) = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/reference/sql.md").read_text(encoding="utf-8"), re.DOTALL)
     with closing(sqlite3.connect(tmp_path / "app.db")) as app:
@@ -63,6 +63,10 @@ def test_the_examples_of_the_reference_and_the_readme(tmp_path):
 
         alone = 'node={"discovery": False, "listen": "127.0.0.1:0"}, secret_file='
         assert run(reference.replace("secret_file=", alone)) == "[('tea', 3)]\n"
+        scripts = "scripts = ['CREATE TABLE n (n); INSERT INTO n VALUES (1)', 'UPDATE n SET n = n * 100']"
+        migrating = f"{scripts}\n{migrations}print(*db.execute('SELECT * FROM n'))"
+        for _ in range(2):
+            assert run(reference.replace("secret_file=", alone).replace("db.close()", migrating)).endswith("(100,)\n")
         run(readme.replace("?", "?discovery=false&listen=127.0.0.1:0&"))
         assert "ann@example.org" in reader.type("gossamer sql 'SELECT email FROM member' --data club")
         shutil.rmtree(tmp_path / "shop")

@@ -1,0 +1,210 @@
+"""Migrations without Alembic: ``PRAGMA user_version`` and ``executescript``."""
+
+import sqlite3
+import time
+from contextlib import closing
+from itertools import count
+from random import Random
+
+import pytest
+
+from gossamer.crdt import Document
+from gossamer.crdt.declared.catalog import user_version
+from gossamer.crdt.declared.changeset import Changeset, RowChanges, SchemaChange
+from gossamer.crdt.declared.commit import write_changeset
+from gossamer.crdt.tables.flat import plain_records
+from tests.mesh.dbapi.sites import column, each, meet, rows, settle, together
+
+ITEMS = "CREATE TABLE item (id INTEGER PRIMARY KEY, price)"
+SEED = "INSERT INTO item VALUES (1, 1), (2, 2), (3, 3)"
+CENTS = "UPDATE item SET price = price * 100"
+RELOAD = "DELETE FROM item; INSERT INTO item VALUES (1, 100), (2, 200), (3, 300)"
+REBUILD = f"""CREATE TABLE copy (id, price); INSERT INTO copy SELECT * FROM item; DROP TABLE item; {ITEMS};
+    INSERT INTO item SELECT id, price * 100 FROM copy; DROP TABLE copy"""
+WORK = "UPDATE item SET price = 77 WHERE id = 1; DELETE FROM item WHERE id = 2"
+SEEDS = [*range(4), *(pytest.param(it, marks=pytest.mark.soak) for it in range(4, 200))]
+
+
+def version(db):
+    return db.execute("PRAGMA user_version").fetchone()[0]
+
+
+def in_transaction(db, step, number):
+    each(db, f"BEGIN; {step}; PRAGMA user_version = {number}; COMMIT")
+
+
+def in_script(db, step, number):
+    db.executescript(f"{step}; PRAGMA user_version = {number}")
+
+
+def after_the_commit(db, step, number):
+    db.executescript(f"PRAGMA foreign_keys = OFF; BEGIN; {step}; COMMIT; PRAGMA user_version = {number}")
+
+
+def after_the_script(db, step, number):
+    db.executescript(step)
+    db.execute(f"PRAGMA user_version = {number}")
+
+
+def upgrade(site, run, *steps, then=""):
+    with site.running() as db:
+        for number, step in [*enumerate(steps, 1)][version(db) :]:
+            run(db, step, number)
+        each(db, then)
+
+
+@pytest.mark.parametrize("is_new", [True, False], ids=["new", "known"])
+@pytest.mark.parametrize(
+    ("run", "step"),
+    [
+        (in_transaction, CENTS),
+        (in_script, CENTS),
+        (after_the_commit, CENTS),
+        (in_script, RELOAD),
+        (after_the_script, REBUILD),
+    ],
+    ids=["transaction", "script", "after the commit", "reload", "rebuild"],
+)
+def test_a_migration_that_a_site_runs_late_undoes_no_work(hall, van, run, step, is_new):
+    steps = [f"{ITEMS}; {SEED}", step]
+    upgrade(hall, run, steps[0])
+    if not is_new:
+        meet(hall, van)
+    upgrade(hall, run, *steps, then=WORK)
+    upgrade(van, run, *steps)
+    with together(hall, van) as dbs:
+        for db in dbs:
+            assert (version(db), rows(db, "SELECT * FROM item")) == (2, [(1, 77), (3, 300)])
+
+
+def test_the_highest_version_stays_with_its_values_until_a_site_sets_another(hall, van):
+    upgrade(hall, in_script, f"{ITEMS}; {SEED}")
+    meet(hall, van)
+    upgrade(hall, in_script, "", "UPDATE item SET price = 20", "UPDATE item SET price = 30")
+    van.offline("BEGIN; UPDATE item SET price = 40; PRAGMA user_version = 4; COMMIT")
+    with together(hall, van) as dbs:
+        for db in dbs:
+            assert (version(db), column(db, "SELECT DISTINCT price FROM item")) == (4, [40])
+        for number in (2, -1, 0, 9):
+            dbs[0].execute(f"PRAGMA main.user_version({number})")
+            settle(hall, van)
+            assert version(dbs[1]) == number
+
+
+def test_initial_rows_of_a_later_version_replace_nothing(hall, van):
+    upgrade(hall, in_script, f"{ITEMS}; INSERT INTO item VALUES (1, 'first')")
+    time.sleep(1)  # the timestamps of migrations count seconds
+    van.offline(f"BEGIN; {ITEMS}; INSERT INTO item VALUES (1, 'second'); PRAGMA user_version = 5; COMMIT")
+    with together(hall, van) as (db, _):
+        assert (version(db), column(db, "SELECT price FROM item")) == (5, ["first"])
+
+
+@pytest.mark.parametrize("has_rows", [True, False])
+def test_a_version_that_is_set_after_ordinary_commits_is_an_error_but_stays(db, has_rows):
+    after_the_script(db, f"{ITEMS}; {SEED if has_rows else ''}", 1)
+    with pytest.raises(sqlite3.NotSupportedError, match="put PRAGMA user_version into the transaction or the script"):
+        after_the_script(db, CENTS, 2)
+    assert (version(db), db.in_transaction) == (2, False)
+    db.execute(CENTS)  # work of a user, before the next start
+    assert version(db) == 2
+    each(db, "ALTER TABLE item ADD COLUMN stock; UPDATE item SET stock = 0; PRAGMA user_version = 3")
+    db.execute(CENTS)
+    in_transaction(db, CENTS, 4)
+    assert version(db) == 4
+
+
+def test_the_version_belongs_to_its_transaction_and_to_each_copy(hall, van, tmp_path):
+    with hall.running() as db, closing(hall.connect()) as other, closing(sqlite3.connect("")) as copy:
+        each(db, "PRAGMA user_version = 1; BEGIN; PRAGMA user_version = 2")
+        assert (version(db), version(other)) == (2, 1)
+        each(db, "ROLLBACK; BEGIN; PRAGMA user_version = 3; SAVEPOINT a; PRAGMA user_version = 4")
+        each(db, "ROLLBACK TO a; COMMIT")
+        db.backup(copy)
+        assert version(db) == version(other) == version(copy) == 3
+        assert rows(db, "SELECT * FROM sqlite_master") == []
+        assert "table" not in hall.command("doctor", code=None)
+        (tmp_path / "export.json").write_text(hall.command("export"), encoding="utf-8")
+    hall.sql_file.unlink()
+    with hall.running() as db, van.running() as other:
+        van.command("import", tmp_path / "export.json")
+        assert version(db) == version(other) == 3
+
+
+def test_the_schema_of_a_later_version_outlasts_earlier_drops(hall, van):
+    upgrade(hall, in_script, f"{ITEMS}; CREATE TABLE log (n)", f"{REBUILD}; DROP TABLE log")
+    van.offline(f"BEGIN; {ITEMS[:-1]}, stock); CREATE TABLE log (text); PRAGMA user_version = 3; COMMIT")
+    with together(hall, van) as dbs:
+        for db in dbs:
+            assert rows(db, "SELECT stock, text FROM item, log") == []
+
+
+STATEMENTS = [
+    "CREATE TABLE IF NOT EXISTS child (id INTEGER PRIMARY KEY, item REFERENCES item ON DELETE CASCADE)",
+    "DROP TABLE child",
+    "CREATE INDEX by_price ON item (price)",
+    "INSERT INTO child VALUES ({n}, {n})",
+    "INSERT INTO item VALUES ({n}, {n})",
+    "INSERT OR ROLLBACK INTO item VALUES ({n}, 0)",
+    "INSERT OR FAIL INTO item VALUES ({n} + 1, 0), ({n}, 0)",
+    "DELETE FROM item WHERE id = {n}",
+    CENTS,
+    "SELECT * FROM item",
+    "PRAGMA user_version = {n}",
+    "PRAGMA foreign_keys = ON",
+    "PRAGMA foreign_keys = OFF",
+    *("BEGIN", "COMMIT", "ROLLBACK", "SAVEPOINT a", "RELEASE a", "ROLLBACK TO a"),
+]
+
+
+def outcome(db, script):
+    try:
+        db.executescript(script)
+        error = None
+    except sqlite3.Error as raised:
+        error = (type(raised), str(raised))
+    is_open = db.in_transaction
+    db.rollback()
+    names = column(db, "SELECT name FROM sqlite_master WHERE type = 'table' ORDER BY 1")
+    return error, is_open, version(db), {name: rows(db, f"SELECT * FROM {name} ORDER BY id") for name in names}
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_script_has_the_effect_that_it_has_in_sqlite(db, seed):
+    rng = Random(seed)
+    with closing(sqlite3.connect(":memory:", isolation_level=None)) as plain:
+        first = f"{ITEMS}; {SEED}; INSERT OR ROLLBACK INTO item VALUES (1, 0)"
+        assert outcome(db, first) == outcome(plain, first)
+        for _ in range(40):
+            chosen = rng.choices(STATEMENTS, k=rng.randint(1, 6))
+            script = ";".join(it.format(n=rng.randrange(6)) for it in chosen)
+            assert outcome(db, script) == outcome(plain, script), script
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_the_highest_version_wins_however_sites_group_their_migrations(seed):
+    rng = Random(seed)
+    clock = count(1_800_000_000_000, 1000).__next__
+    ids = [*map(str, range(6))]
+    steps = [rng.sample(ids, rng.randint(1, 4)) for _ in range(12)]  # each writes its number to these rows
+    first, *others = docs = [Document(name, clock_ms=clock) for name in rng.sample("abc", 3)]
+    seeded = RowChanges("item", ("price",), dict.fromkeys(ids, (0,)))
+    write_changeset(first, Changeset([SchemaChange("create table", "item", ITEMS)], [seeded], True))
+    for doc in others:
+        doc.join(first.snapshot())
+    for _ in range(8):
+        doc = rng.choice(docs)
+        begin = user_version(doc)
+        end = min(begin + rng.randint(1, 3), len(steps))
+        updated = {id: {"price": number + 1} for number in range(begin, end) for id in steps[number]}
+        changed = RowChanges("item", ("price",), updated=updated)
+        write_changeset(doc, Changeset([SchemaChange("set version", "", str(end))], [changed], True))
+        if rng.random() < 0.3:
+            doc.join(rng.choice([other for other in docs if other is not doc]).snapshot())
+    highest = max(map(user_version, docs))
+    expected = dict.fromkeys(ids, 0) | {id: number + 1 for number in range(highest) for id in steps[number]}
+    for doc in docs:
+        for other in docs:
+            if other is not doc:
+                doc.join(other.snapshot())
+        assert user_version(doc) == highest
+        assert [row["price"] for row in plain_records(doc, "item", ids)] == [*expected.values()]
