@@ -166,7 +166,8 @@ class DeclarationMerge(RowMerge):
     def _find_live(self, created: _Marks, deleted: _Marks) -> tuple[set[int], int]:
         # Each mark ends the generations below a number, up to its version.
         ends = [(it.number, version_of(self._doc, dot)) for (dot, _, _), it in created.items()]
-        all_ends = ends
+        drops = [(it.number + 1, version_of(self._doc, dot)) for (dot, _, _), it in deleted.items()]
+        all_ends = ends if self._has_had_rows else ends + drops
         live = {
             number for number, version in ends if not any(number < end and version <= last for end, last in all_ends)
         }

@@ -130,6 +130,21 @@ def test_the_version_belongs_to_its_transaction_and_to_each_copy(hall, van, tmp_
         assert version(db) == version(other) == 3
 
 
+@pytest.mark.parametrize("dropper", ["hall", "van"])
+def test_a_drop_ends_a_table_that_it_has_not_seen_unless_that_has_had_rows(hall, van, dropper):
+    tables = "CREATE TABLE empty (n); CREATE TABLE used (n)"
+    dropping, other = (hall, van) if dropper == "hall" else (van, hall)
+    for site in (hall, van):
+        drops = "DROP TABLE empty; DROP TABLE used"
+        site.offline(f"{tables}; {drops if site is dropping else 'INSERT INTO used VALUES (1)'}")
+    with together(dropping, other) as dbs:
+        for db in dbs:
+            assert rows(db, "SELECT name, n FROM sqlite_master, used") == [("used", 1)]
+        each(dbs[1], "CREATE TABLE empty (m); INSERT INTO empty VALUES (2); DELETE FROM used")
+        settle(hall, van)
+        assert rows(dbs[0], "SELECT * FROM empty LEFT JOIN used") == [(2, None)]
+
+
 def test_the_schema_of_a_later_version_outlasts_earlier_drops(hall, van):
     upgrade(hall, in_script, f"{ITEMS}; CREATE TABLE log (n)", f"{REBUILD}; DROP TABLE log")
     van.offline(f"BEGIN; {ITEMS[:-1]}, stock); CREATE TABLE log (text); PRAGMA user_version = 3; COMMIT")
