@@ -53,6 +53,7 @@ class SqliteTable:
             self.triggers: list[str] = [trigger for kind, trigger, _ in schema if kind == "trigger"]
             columns = run("SELECT name FROM pragma_table_info(?)", (self.name,))  # without the generated ones
             self.columns: list[str] = [column for (column,) in columns]
+            self.user_version: int = run("PRAGMA user_version").fetchone()[0]
             self.count: int = run(f"SELECT count(*) FROM {quoted_name(self.name)} NOT INDEXED").fetchone()[0]
 
     def rows_with_ids(self, columns: list[str]) -> Iterator[tuple[Any, ...]]:

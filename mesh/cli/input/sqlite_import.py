@@ -38,6 +38,12 @@ def is_declared(db: sqlite3.Connection, table: str) -> bool:
     return bool(db.execute(select, (table,)).fetchall())
 
 
+def _is_new(db: sqlite3.Connection) -> bool:
+    return not db.execute(
+        "SELECT 1 FROM sqlite_master UNION SELECT 1 FROM pragma_user_version WHERE user_version"
+    ).fetchall()
+
+
 def _refuse_changed_rows(count: int) -> None:
     if count:
         text = f"the table has other rows with the same keys or rowids, which this file would replace: {count:,}"
@@ -126,6 +132,8 @@ class SqliteImport:
     def _begin(self) -> TableLayout:
         """Begin a transaction in which the table exists."""
         self._db.execute("BEGIN")
+        if isinstance(self._source, SqliteTable) and self._source.user_version and _is_new(self._db):
+            self._db.execute(f"PRAGMA user_version = {self._source.user_version}")  # or the app would migrate again
         if not is_declared(self._db, self._source.name):
             for statement in self._source.statements:
                 try:

@@ -130,6 +130,14 @@ def test_the_version_belongs_to_its_transaction_and_to_each_copy(hall, van, tmp_
         assert version(db) == version(other) == 3
 
 
+def test_only_the_first_import_brings_the_version_of_its_file(hall, db, tmp_path):
+    for name, number in (("item", 7), ("other", 9)):
+        with closing(sqlite3.connect(tmp_path / f"{name}.db")) as app:
+            in_script(app, f"CREATE TABLE {name} (n)", number)
+        hall.command("table", "import", name, tmp_path / f"{name}.db")
+        assert version(db) == 7
+
+
 @pytest.mark.parametrize("dropper", ["hall", "van"])
 def test_a_drop_ends_a_table_that_it_has_not_seen_unless_that_has_had_rows(hall, van, dropper):
     tables = "CREATE TABLE empty (n); CREATE TABLE used (n)"
