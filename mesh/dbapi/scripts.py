@@ -3,18 +3,18 @@
 SQLite commits each statement of a script by itself. In one that changes the schema they share a commit here, so that
 other machines get the migration whole, and its rows rank as those of a migration (``migrations``). The program sees no
 difference: its own transactions and settings end that commit, and the statements before an error stay.
+
+But a script with a refused statement does not begin. The usual rebuild of a table would drop it, and fail to RENAME.
 """
 
 from __future__ import annotations
-
-import sqlite3
 
 from gossamer.mesh.dbapi.session import Begins, Call, Session
 from gossamer.mesh.dbapi.statements import SCHEMA_KINDS, Kind, statement_of, statements_in, without_rollback
 
 
 def run_script(session: Session, script: str, begins: Begins) -> None:
-    statements = [(sql, _kind_of(sql)) for sql in statements_in(script)]
+    statements = [(sql, statement_of(sql).kind) for sql in statements_in(script)]
     kinds = {kind for _, kind in statements}
     migrations = session.transaction.migrations
     migrations.is_in_declared_script = "set version" in kinds
@@ -28,7 +28,7 @@ def run_script(session: Session, script: str, begins: Begins) -> None:
         migrations.is_in_declared_script = False
 
 
-def _run_together(session: Session, statements: list[tuple[str, Kind | None]]) -> None:
+def _run_together(session: Session, statements: list[tuple[str, Kind]]) -> None:
     is_shared = False  # the open transaction, which is then not the program's
     try:
         for sql, kind in statements:
@@ -47,10 +47,3 @@ def _run_together(session: Session, statements: list[tuple[str, Kind | None]]) -
     finally:
         if is_shared:
             session.commit()
-
-
-def _kind_of(sql: str) -> Kind | None:
-    try:
-        return statement_of(sql).kind
-    except sqlite3.NotSupportedError:
-        return None  # it raises again in its turn

@@ -120,6 +120,8 @@ def _schema_change(sql: str, items: list[Item]) -> Statement:
     match words[:3]:
         case ["create", "temp" | "temporary", *_]:
             raise refusal("a temporary table, view or trigger", ONLY_TABLES)
+        case ["drop", "view" | "trigger", "if"]:
+            return Statement("read", "")  # there is none
         case ["create" | "drop", "view" | "trigger" | "virtual" as what, *_]:
             raise refusal("a virtual table" if what == "virtual" else f"a {what}", ONLY_TABLES)
         case ["create", "table" | "index" as what, _] | ["create", "unique", "index" as what]:

@@ -161,6 +161,13 @@ def test_the_schema_of_a_later_version_outlasts_earlier_drops(hall, van):
             assert rows(db, "SELECT stock, text FROM item, log") == []
 
 
+def test_a_script_with_a_refused_statement_changes_nothing(db):
+    db.executescript(f"DROP VIEW IF EXISTS v; DROP TRIGGER IF EXISTS t; {ITEMS}; {SEED}")
+    with pytest.raises(sqlite3.NotSupportedError, match="RENAME"):
+        db.executescript("CREATE TABLE new (id, price); DROP TABLE item; ALTER TABLE new RENAME TO item")
+    assert rows(db, "SELECT name, count(*) FROM sqlite_master, item") == [("item", 3)]
+
+
 STATEMENTS = [
     "CREATE TABLE IF NOT EXISTS child (id INTEGER PRIMARY KEY, item REFERENCES item ON DELETE CASCADE)",
     "DROP TABLE child",
