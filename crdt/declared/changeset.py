@@ -6,6 +6,8 @@ from typing import Any, Literal
 
 import msgspec
 
+ALEMBIC_VERSIONS = "alembic_version"  # Alembic writes this table in the transaction of each revision
+
 
 class SchemaChange(msgspec.Struct, frozen=True, array_like=True):
     """``text`` is the statement, the name of the index that is dropped, or the ``user_version``, which has no table."""
@@ -44,6 +46,11 @@ class Changeset(msgspec.Struct, frozen=True, array_like=True):
     def version(self) -> int | None:
         """The ``user_version`` that it sets."""
         return next((int(change.text) for change in reversed(self.schema) if change.action == "set version"), None)
+
+    @property
+    def has_version(self) -> bool:
+        """Whether it sets ``user_version``, or the revision of Alembic."""
+        return self.version is not None or any(rows.table == ALEMBIC_VERSIONS for rows in self.rows)
 
     @property
     def only_deletes(self) -> bool:

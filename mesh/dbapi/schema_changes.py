@@ -15,6 +15,7 @@ from gossamer.crdt.tables.mirror_database import Connection, quoted
 from gossamer.mesh.dbapi.client_file import MASTER
 from gossamer.mesh.dbapi.errors import LEAVE_OUT, USE_THE_CLASS, refusal
 from gossamer.mesh.dbapi.node_calls import NodeCalls
+from gossamer.mesh.dbapi.pragmas import user_version
 from gossamer.mesh.dbapi.statements import Statement
 
 _SAVEPOINT = quoted(f"{OWN_PREFIX}schema change")
@@ -46,8 +47,7 @@ def find(connection: Connection, kind: str, name: str) -> tuple[str, str] | None
 def _change(connection: Connection, calls: NodeCalls, statement: Statement, parameters: Any) -> SchemaChange | None:
     if statement.kind == "set version":
         connection.execute(statement.sql, parameters)
-        ((version,),) = connection.execute("PRAGMA main.user_version").fetchall()
-        return SchemaChange("set version", "", str(version))
+        return SchemaChange("set version", "", str(user_version(connection)))
     kind = "index" if statement.kind.endswith("index") else "table"
     before = find(connection, kind, statement.name)
     written = _indexed_table(statement.sql) if statement.kind == "create index" else statement.name

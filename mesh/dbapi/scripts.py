@@ -17,7 +17,7 @@ def run_script(session: Session, script: str, begins: Begins) -> None:
     statements = [(sql, statement_of(sql).kind) for sql in statements_in(script)]
     kinds = {kind for _, kind in statements}
     migrations = session.transaction.migrations
-    migrations.is_in_declared_script = "set version" in kinds
+    migrations.script = "sets version" if "set version" in kinds else "other"
     try:
         if begins == "all" or kinds.isdisjoint(SCHEMA_KINDS):
             for sql, _ in statements:
@@ -25,7 +25,7 @@ def run_script(session: Session, script: str, begins: Begins) -> None:
         else:
             _run_together(session, statements)
     finally:
-        migrations.is_in_declared_script = False
+        migrations.script = None
 
 
 def _run_together(session: Session, statements: list[tuple[str, Kind]]) -> None:
@@ -33,7 +33,7 @@ def _run_together(session: Session, statements: list[tuple[str, Kind]]) -> None:
     try:
         for sql, kind in statements:
             is_write = kind == "write" or kind in SCHEMA_KINDS
-            if is_shared and not is_write and kind not in ("read", "describe"):
+            if is_shared and not is_write and kind not in ("read", "read version", "describe"):
                 is_shared = False
                 session.commit()
             if is_write and not session.transaction.is_open:

@@ -17,7 +17,7 @@ from gossamer.mesh.dbapi.client_file import MASTER, OPEN_TRIES_MAX, ClientFile, 
 from gossamer.mesh.dbapi.errors import USE_THE_CLASS, code_of, refusal, with_code
 from gossamer.mesh.dbapi.inserts import target_of
 from gossamer.mesh.dbapi.node_calls import NodeCalls
-from gossamer.mesh.dbapi.pragmas import USER_VERSION
+from gossamer.mesh.dbapi.pragmas import user_version
 from gossamer.mesh.dbapi.results import Result
 from gossamer.mesh.dbapi.statements import Statement, statement_of, without_rollback
 from gossamer.mesh.dbapi.transaction import Transaction
@@ -60,8 +60,6 @@ class Session:
         with self.file.lock:
             if self.file.before_close is not None:
                 self.file.finish_reading()
-            if statement.name == USER_VERSION and statement.kind == "read":
-                self.transaction.migrations.on_version_read()
             if statement.kind == "read" and not self.transaction.is_open:
                 return self._read_alone(statement.sql, call)
             try:
@@ -112,6 +110,8 @@ class Session:
         match statement.kind:
             case "read":
                 return self._read(transaction.connection, statement.sql, call)
+            case "read version":
+                return self._read_version(statement, call)
             case "describe":
                 return self._describe(statement.sql, call)
             case "setting":
@@ -266,6 +266,14 @@ class Session:
     def _counted(self, result: Result) -> Result:
         self.total_changes += max(result.rowcount, 0)
         return result
+
+    def _read_version(self, statement: Statement, call: Call) -> Result:
+        """Return the very number that the next migration is checked against."""
+        connection = self.connection()
+        connection.execute(statement.sql, call.parameters).close()  # for its errors
+        version = user_version(connection)
+        self.transaction.on_version_read(version)
+        return self._run(connection, f"SELECT {version} AS user_version", call)
 
     def _describe(self, sql: str, call: Call) -> Result:
         connection = self.connection()

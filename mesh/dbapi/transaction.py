@@ -129,7 +129,7 @@ class Transaction:
                 raise replaced_error()
             connection.rollback()
             if changeset.schema or changeset.rows:
-                changeset = replace(changeset, is_migration=self.migrations.classify(changeset))
+                changeset = replace(changeset, is_migration=self.migrations.classify(changeset, connection))
                 self._calls.commit(changeset)
             self.migrations.on_committed(changeset, has_writes=self._has_writes)
         finally:
@@ -155,6 +155,10 @@ class Transaction:
         """Call it after a rollback to a savepoint."""
         if self._has_schema_changes:
             self._rewritten.clear()
+
+    def on_version_read(self, version: int) -> None:
+        may_be_uncommitted = self._has_schema_changes
+        self.migrations.on_version_read(None if may_be_uncommitted else version)
 
     def change_schema(self, statement: Statement, parameters: Any) -> None:
         assert self._capture is not None

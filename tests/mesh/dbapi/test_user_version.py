@@ -113,6 +113,37 @@ def test_a_version_that_is_set_after_ordinary_commits_is_an_error_but_stays(db, 
     assert version(db) == 4
 
 
+def test_setting_the_same_version_at_each_start_is_no_error(hall):
+    hall.offline(f"BEGIN; {ITEMS}; PRAGMA user_version = 1; COMMIT")
+    with hall.running() as db:
+        each(db, "INSERT OR IGNORE INTO item VALUES (1, 1); PRAGMA user_version = 1")
+        assert version(db) == 1
+
+
+@pytest.mark.parametrize("run", [in_transaction, in_script, after_the_commit])
+def test_of_two_programs_that_start_together_only_one_migrates(hall, db, run):
+    run(db, f"{ITEMS}; {SEED}", 1)
+    with closing(hall.connect(isolation_level=None)) as other:
+        assert version(db) == version(other) == 1
+        run(db, CENTS, 2)
+        with pytest.raises(sqlite3.OperationalError, match="changed user_version from 1 to 2 meanwhile"):
+            run(other, CENTS, 2)
+        assert (version(other), column(other, "SELECT price FROM item")) == (2, [100, 200, 300])
+        run(other, CENTS, 3)
+        assert column(db, "SELECT min(price) FROM item") == [10_000]
+
+
+@pytest.mark.parametrize("form", ["{}", "BEGIN; CREATE TABLE log (n); {}; COMMIT"])
+def test_where_a_version_is_kept_no_edit_is_taken_for_a_migration(hall, van, form):
+    upgrade(hall, in_script, f"{ITEMS}; {SEED}")
+    meet(hall, van)
+    hall.offline("UPDATE item SET price = 10")
+    edit = form.format("UPDATE item SET price = 20, note = 'later'")
+    upgrade(van, in_script, "", "ALTER TABLE item ADD COLUMN note", then=edit)
+    with together(hall, van) as (db, _):
+        assert column(db, "SELECT DISTINCT price FROM item") == [20]
+
+
 def test_the_version_belongs_to_its_transaction_and_to_each_copy(hall, van, tmp_path):
     with hall.running() as db, closing(hall.connect()) as other, closing(sqlite3.connect("")) as copy:
         each(db, "PRAGMA user_version = 1; BEGIN; PRAGMA user_version = 2")
