@@ -21,7 +21,7 @@ from gossamer.crdt.declared.ddl import IndexDefinition, definition_in
 from gossamer.crdt.declared.declaration import DECLARATIONS_CACHED, Declaration, merged
 from gossamer.crdt.declared.syntax import folded, name_of, parse
 from gossamer.crdt.engine.writer import DocumentWriter
-from gossamer.crdt.tables.declared_names import CATALOG, HAS_HAD_ROWS, OWN_PREFIX, has_declarations
+from gossamer.crdt.tables.declared_names import CATALOG, OWN_PREFIX, has_declarations
 from gossamer.crdt.tables.flat import plain_record
 from gossamer.crdt.tables.generations import mark_updates
 from gossamer.crdt.tables.outline import FieldOutline, Outline, ShapeOutline, TypeOutline
@@ -111,14 +111,6 @@ def add_statement(doc: DocumentWriter, key: str, sql: str) -> None:
     else:
         fields = chain([key_for(sql)], (key_for([sql, drops]) for drops in count(1)))
         _write_field(doc, key, next(field for field in fields if DROPPED + field not in stored.value), value)
-
-
-def note_rows(doc: DocumentWriter, key: str) -> bool:
-    """Call it before writing rows, so that the table outlasts a drop that has not seen it. False if it is absent."""
-    record = plain_record(doc, CATALOG, key)
-    if type(record) is dict and HAS_HAD_ROWS not in record:
-        _write_field(doc, key, HAS_HAD_ROWS, True)
-    return record is not ABSENT
 
 
 def set_user_version(doc: DocumentWriter, version: int) -> None:

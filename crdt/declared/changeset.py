@@ -36,11 +36,15 @@ class RowChanges(msgspec.Struct, array_like=True):
 
 
 class Changeset(msgspec.Struct, frozen=True, array_like=True):
-    """``schema`` is in the order of the statements. ``rows`` apply after all of it."""
+    """``schema`` is in the order of the statements. ``rows`` apply after all of it.
+
+    ``sources`` has the tables whose rows its statements have read to change or copy them, even if they found none.
+    """
 
     schema: list[SchemaChange]
     rows: list[RowChanges]
     is_migration: bool = False  # then it loses to all concurrent writes
+    sources: tuple[str, ...] = ()
 
     @property
     def version(self) -> int | None:

@@ -14,6 +14,7 @@ from gossamer.crdt.core.value import Value, check_key
 from gossamer.crdt.declared import catalog
 from gossamer.crdt.declared.changeset import Changeset, RowChanges
 from gossamer.crdt.declared.migrated_rows import MigratedRow
+from gossamer.crdt.declared.skipped_migrations import note_commit
 from gossamer.crdt.document import Document
 from gossamer.crdt.engine.transaction import Transaction
 from gossamer.crdt.export.capture import estimate_entries
@@ -29,10 +30,10 @@ from gossamer.crdt.tables.generations import (
     mark_updates,
     next_generations,
 )
+from gossamer.crdt.tables.migration_notes import note_origin
 from gossamer.crdt.tables.reading import ABSENT, StoredRecord, ids_in
 from gossamer.crdt.tables.row_deletes import delete_usual_rows, drop_tombstones
 from gossamer.crdt.tables.rows import Rows
-from gossamer.crdt.tables.user_versions import note_version
 from gossamer.crdt.tables.writing import expand_plain_value
 from gossamer.crdt.types.map import MapStore, delete
 from gossamer.crdt.types.register import assign
@@ -59,6 +60,7 @@ def write_changeset(doc: Document, changeset: Changeset, *, is_alone: bool = Fal
     if sum(estimate_entries(doc, key) for key in emptied) <= DROPPED_TOGETHER_MAX:
         try:
             with Transaction(doc, stamp, doc.allows_large_changes):
+                _write_version(doc, changeset, author)
                 for key in emptied:
                     _delete_all(doc, key, inserted.get(key, ()))
                 _write(doc, changeset, emptied, author)
@@ -68,6 +70,7 @@ def write_changeset(doc: Document, changeset: Changeset, *, is_alone: bool = Fal
                 raise
     with doc.bulk():
         with Transaction(doc, stamp, doc.allows_large_changes):
+            _write_version(doc, changeset, author)
             _write(doc, changeset, emptied, author)
         with doc.deleting():
             for key in emptied:
@@ -85,40 +88,45 @@ def _emptied_tables(doc: Document, changeset: Changeset) -> list[str]:
     return [key for key in dict.fromkeys(keys) if was_declared(doc, key)]
 
 
-def _write(doc: Document, changeset: Changeset, emptied: list[str], author: _Author) -> None:
+def _write_version(doc: Document, changeset: Changeset, author: _Author) -> None:
+    if changeset.version is not None:
+        catalog.set_user_version(doc, changeset.version)
     if changeset.schema or changeset.is_migration:
-        if changeset.version is not None:
-            catalog.set_user_version(doc, changeset.version)
-        note_version(doc, catalog.user_version(doc))
+        note_origin(doc, catalog.user_version(doc), is_blind=author.is_alone)
+
+
+def _write(doc: Document, changeset: Changeset, emptied: list[str], author: _Author) -> None:
     for change in changeset.schema:
         match change.action:
             case "create table":
                 catalog.add_statement(doc, check_key(change.table), change.text)
             case "extend":
-                if not catalog.is_declared(doc, change.table):
-                    raise _dropped_error(change.table)
+                _require_declared(doc, change.table)
                 catalog.add_statement(doc, change.table, change.text)
             case "drop index":
                 catalog.remove_index(doc, change.table, change.text)
             case "drop table":
                 catalog.remove_table(doc, change.table)
     for rows in changeset.rows:
-        if not catalog.note_rows(doc, rows.table):
-            raise _dropped_error(rows.table)
+        _require_declared(doc, rows.table)
         try:
             _write_rows(doc, rows, author, is_emptied=rows.table in emptied)
         except InvalidValue as wrong:
             wrong.below(rows.table)
             raise
+    note_commit(doc, changeset, is_alone=author.is_alone)
 
 
-def _dropped_error(key: str) -> TryAgain:
-    return TryAgain(f"another machine has dropped the table {key!r:.80} meanwhile")
+def _require_declared(doc: Document, key: str) -> None:
+    if not catalog.is_declared(doc, key):
+        raise TryAgain(f"another machine has dropped the table {key!r:.80} meanwhile")
 
 
 def _write_rows(doc: Document, rows: RowChanges, author: _Author, *, is_emptied: bool) -> None:
     key = rows.table
     if deleted := [id for id in rows.deleted if id not in rows.inserted]:
+        if author.is_migration:  # a table of versions replaces its row, and must not keep both
+            note_origin(doc, catalog.user_version(doc), is_blind=author.is_alone and not rows.inserted)
         reused = _reused_since(doc, rows, generations_of(doc, key, deleted))
         _delete(doc, key, [id for id in deleted if id not in reused])
     if rows.inserted:

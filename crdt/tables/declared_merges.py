@@ -13,23 +13,22 @@ A key that is used again after a delete is a new row, with the next *generation*
 updates of the generation that it has seen, and of no later one. Concurrent inserts of a key are one row.
 
 A new machine counts generations too, as when a migration rebuilds a table. But those rows have only replaced its own,
-so they yield to the work of users elsewhere as its initial rows do (``Generation.is_unshared``).
+so they yield to the work of users elsewhere as its initial rows do (``Generation.is_unshared``). For the same
+reason, its migrations drop no table of an earlier machine, and delete none of its rows without a replacement.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import IntEnum
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 from gossamer.crdt.core.clock import INDEX_MASK, Dot
 from gossamer.crdt.core.hlc import WEAK_STAMP_MAX
 from gossamer.crdt.core.rows import PACKED_NONE
 from gossamer.crdt.engine.writer import DocumentWriter
-from gossamer.crdt.tables.declared_names import HAS_HAD_ROWS
 from gossamer.crdt.tables.generations import FIRST, Followed, Generation, GenerationMarks
-from gossamer.crdt.tables.user_versions import version_of
-from gossamer.crdt.types.map import MapStore
+from gossamer.crdt.tables.migration_notes import USED, has_mark, origin_of
 from gossamer.crdt.types.register import Written
 
 _Marks: TypeAlias = dict[Written, Generation]
@@ -55,10 +54,19 @@ class RowMerge:
         self._doc = doc
         self._generations = generations
         created = {mark: generations.of_mark(mark[0]) for mark in marks if mark[2] != PACKED_NONE}
-        deleted = {mark: generations.of_mark(mark[0]) for mark in marks if mark[2] == PACKED_NONE}
+        tombstones = [mark for mark in marks if mark not in created and not self._is_blind(mark, created)]
+        deleted = {mark: generations.of_mark(mark[0]) for mark in tombstones}
         self._ends = {dot & INDEX_MASK: dot for dot, _, _ in created}  # by actor. A creation's mark follows its cells
         self.live, self._replaced_below = self._find_live(created, deleted)
         self.creations = [mark for mark, generation in created.items() if generation.number in self.live]
+
+    def _is_blind(self, tombstone: Written, created: _Marks) -> bool:
+        """Whether a new machine's migration has deleted its own copy of what an earlier machine has kept."""
+        dot, stamp, _ = tombstone
+        if stamp >= WEAK_STAMP_MAX or not created:
+            return False
+        origin = origin_of(self._doc, dot)
+        return any(origin.yields_to(origin_of(self._doc, other)) for other, _, _ in created)
 
     def _find_live(self, created: _Marks, deleted: _Marks) -> tuple[set[int], int]:
         """Return the live generations, and the one below which all were deleted or replaced."""
@@ -118,7 +126,7 @@ class RowMerge:
         if stamp < WEAK_STAMP_MAX:
             followed = self._generations.followed_by(column, dot)
             is_contested_change = len(writes) > 1 and (is_update or generation != FIRST)
-            version = max(version_of(self._doc, dot), 0) if is_contested_change else 0
+            version = max(origin_of(self._doc, dot).version, 0) if is_contested_change else 0
             place = version, generation, is_update, followed.migrations, stamp  # weak timestamps fall with time
             if followed.user_stamp:
                 return _Rank.UPDATE, followed.user_stamp, *place
@@ -148,27 +156,26 @@ class RowMerge:
 
 
 class DeclarationMerge(RowMerge):
-    """The record of a table in the catalog, whose fields are in ``store``.
+    """The record of the table ``key`` in the catalog.
 
     Only the latest generation counts, so old code adds nothing to a table that was dropped and created again. A drop
-    also ends a concurrent creation, as by a new machine with older code, unless that table has had rows. The new
-    machine may equally be the one that drops, and must not take the rows of all others.
+    also ends a concurrent creation, as by a new machine with older code, unless that table has been used.
 
     A new machine may create the latest schema at once. So a creation with a higher ``user_version`` always counts.
     """
 
-    __slots__ = ("_has_had_rows",)
+    __slots__ = ("_key",)
 
-    def __init__(self, doc: DocumentWriter, marks: Sequence[Written], generations: GenerationMarks, store: Any) -> None:
-        self._has_had_rows = type(store) is MapStore and store.shown(HAS_HAD_ROWS) is not None
+    def __init__(self, doc: DocumentWriter, marks: Sequence[Written], generations: GenerationMarks, key: str) -> None:
+        self._key = key
         super().__init__(doc, marks, generations)
 
     def _find_live(self, created: _Marks, deleted: _Marks) -> tuple[set[int], int]:
-        # Each mark ends the generations below a number, up to its version.
-        ends = [(it.number, version_of(self._doc, dot)) for (dot, _, _), it in created.items()]
-        drops = [(it.number + 1, version_of(self._doc, dot)) for (dot, _, _), it in deleted.items()]
-        all_ends = ends if self._has_had_rows else ends + drops
-        live = {
-            number for number, version in ends if not any(number < end and version <= last for end, last in all_ends)
-        }
+        def versioned(marks: _Marks, step: int) -> list[tuple[int, int]]:
+            return [(it.number + step, origin_of(self._doc, dot).version) for (dot, _, _), it in marks.items()]
+
+        creations = versioned(created, 0)
+        # Each ends the generations below its number, up to its version.
+        ends = creations if has_mark(self._doc, USED, self._key) else creations + versioned(deleted, 1)
+        live = {it for it, version in creations if not any(it < end and version <= last for end, last in ends)}
         return live, max(live, default=FIRST)

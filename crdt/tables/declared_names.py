@@ -13,7 +13,6 @@ from gossamer.crdt.types.register import RegisterStore
 
 OWN_PREFIX = "gossamer:"  # of the names that a program cannot declare
 CATALOG = OWN_PREFIX + "schema"
-HAS_HAD_ROWS = "has rows"  # a field in the record of a table
 
 _CATALOG_MARKS = TABLE_MARKS + CATALOG
 

@@ -161,7 +161,7 @@ class StoredRecord:
             writes = mark.ordered(self.doc.actors)[::-1] if mark.more else mark.writes
             if has_generations(self.doc, self.path[0]) and (mark.more or edits is not None or self._has_conflicts()):
                 if self.path[0] == CATALOG:
-                    self.merge = DeclarationMerge(self.doc, writes, GenerationMarks(edits), self.store)
+                    self.merge = DeclarationMerge(self.doc, writes, GenerationMarks(edits), id)
                 else:
                     self.merge = RowMerge(self.doc, writes, GenerationMarks(edits))
                 self.creations = self.merge.creations

@@ -13,6 +13,7 @@ from gossamer.crdt.declared.catalog import dropped_tables, read_catalog
 from gossamer.crdt.declared.changeset import Changeset
 from gossamer.crdt.declared.commit import write_changeset
 from gossamer.crdt.declared.report import findings_in
+from gossamer.crdt.declared.skipped_migrations import skipped_migration
 from gossamer.crdt.declared.syntax import folded
 from gossamer.crdt.tables.declared_names import has_declarations, was_declared
 from gossamer.crdt.tables.described_model import outlined
@@ -92,6 +93,14 @@ class IsNameTaken(SpaceQuery, frozen=True, tag="declared-name"):
             tables = (key.removeprefix(TABLE_MARKS) for key in doc._root.children if key.startswith(TABLE_MARKS))
             keys = [key for key in (*doc.live_keys(), *tables) if folded(key) == folded(self.name)]
             return is_reserved(self.name) or not all(was_declared(doc, key) for key in keys)
+
+
+class FindSkippedMigration(SpaceQuery, frozen=True, tag="declared-skipped"):
+    """The error for a program that reads the version of its database, or None."""
+
+    async def answer(self, node: CoreNode) -> str | None:
+        async with opened(node, self.space, None) as space:
+            return skipped_migration(space._doc)
 
 
 class _ClassTablesQuery(SpaceQuery, frozen=True, kw_only=True):

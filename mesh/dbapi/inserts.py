@@ -42,6 +42,23 @@ def target_of(items: list[Item]) -> QualifiedName:
     return qualified_name(items, at)
 
 
+def sources_of(items: list[Item]) -> set[str]:
+    """Return the names of the tables whose rows a write changes or copies."""
+    is_update = items[main_keyword_at(items)].symbol == "update"
+    return {*_names_read(items), *([target_of(items).name] if is_update else [])}
+
+
+def _names_read(items: list[Item]) -> Iterator[str]:
+    groups = [items]
+    while groups:
+        group = groups.pop()
+        for at, item in enumerate(group):
+            if isinstance(item, Group):
+                groups.append(item.items)
+            elif item.symbol in ("from", "join"):
+                yield qualified_name(group, at + 1).name
+
+
 def rewritten(sql: str, items: list[Item], layout: TableLayout, loose: Sequence[IndexDefinition]) -> str:
     """``loose`` has the table's partial indexes that leave twins out. An invalid statement stays invalid."""
     if items[main_keyword_at(items)].symbol not in ("insert", "replace"):

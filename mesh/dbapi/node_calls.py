@@ -20,6 +20,7 @@ from gossamer.mesh.control.client.held_turn import LeasedTurn, LockedTurn, held_
 from gossamer.mesh.control.client.sent_write import send_write
 from gossamer.mesh.control.declared_requests import (
     CommitDeclared,
+    FindSkippedMigration,
     IsNameTaken,
     ListClassTables,
     ShareClassTables,
@@ -113,6 +114,10 @@ class NodeCalls:
 
     def is_name_taken(self, name: str) -> bool:
         return bool(self._call(self._ask, IsNameTaken(name, space=self._space)))
+
+    def skipped_migration(self) -> str | None:
+        text: str | None = self._call(self._ask, FindSkippedMigration(space=self._space))
+        return text
 
     # -- writing -------------------------------------------------------------------------------------------------------
 

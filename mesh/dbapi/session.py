@@ -8,6 +8,7 @@ from contextlib import closing
 from itertools import count
 from typing import Any, Literal, NamedTuple, TypeAlias
 
+from gossamer.crdt.declared.changeset import ALEMBIC_VERSIONS
 from gossamer.crdt.declared.declaration import scratch_database
 from gossamer.crdt.declared.derived_schema import DECLARED_SQL
 from gossamer.crdt.declared.syntax import folded, parse
@@ -57,6 +58,11 @@ class Session:
         statement = statement_of(sql)
         if call.is_many and statement.kind != "write":
             raise sqlite3.ProgrammingError("executemany() can only execute DML statements.")
+        is_version = statement.kind == "read version" or (
+            statement.name == ALEMBIC_VERSIONS and statement.kind == "read"
+        )
+        if is_version and (skipped := self._calls.skipped_migration()):
+            raise _error(skipped)
         with self.file.lock:
             if self.file.before_close is not None:
                 self.file.finish_reading()

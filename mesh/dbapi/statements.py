@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import Literal, NamedTuple, TypeAlias, get_args
 
+from gossamer.crdt.declared.changeset import ALEMBIC_VERSIONS
 from gossamer.crdt.declared.syntax import Group, Item, folded, name_of, parse, qualified_name, symbols
 from gossamer.crdt.tables.declared_names import OWN_PREFIX
 from gossamer.crdt.tables.sql_tokens import Replacement, iter_tokens, replaced, tokens_of
@@ -44,6 +45,8 @@ def statement_of(sql: str) -> Statement:
     first = next((token for token in iter_tokens(sql) if token.text != ";"), None)
     word = "select" if first is None else first.symbol
     if word in ("select", "values", "explain"):
+        if ALEMBIC_VERSIONS in sql and any(token.name == ALEMBIC_VERSIONS for token in iter_tokens(sql)):
+            return Statement("read", _with_declared_schema(sql), ALEMBIC_VERSIONS)
         return Statement("read", _with_declared_schema(sql))
     if word in WRITING_WORDS:
         return Statement("write", _with_declared_schema(sql), begins_implicitly=True)

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from functools import partial
 from itertools import repeat
 from operator import attrgetter
-from typing import Any
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -43,6 +43,13 @@ class _NewKeys:
         self.take = partial(next, map(next, present_keys))
 
 
+class _Write(NamedTuple):
+    """The ``text`` to run for a statement, and the tables whose rows it changes or copies."""
+
+    text: str
+    sources: list[str]
+
+
 class Transaction:
     """It ``is_open`` from ``begin`` until ``commit`` or ``rollback``. The caller holds the lock of ``file``."""
 
@@ -58,7 +65,8 @@ class Transaction:
         self._new_keys = _NewKeys()
         self._has_schema_changes = False
         self._has_writes = False
-        self._rewritten: BoundedDict[str, str] = BoundedDict(STATEMENTS_CACHED)  # for the present schema
+        self._sources: set[str] = set()  # of its writes
+        self._rewritten: BoundedDict[str, _Write] = BoundedDict(STATEMENTS_CACHED)  # for the present schema
 
     @property
     def connection(self) -> Connection:
@@ -129,7 +137,8 @@ class Transaction:
                 raise replaced_error()
             connection.rollback()
             if changeset.schema or changeset.rows:
-                changeset = replace(changeset, is_migration=self.migrations.classify(changeset, connection))
+                if self.migrations.classify(changeset, connection):
+                    changeset = replace(changeset, is_migration=True, sources=tuple(sorted(self._sources)))
                 self._calls.commit(changeset)
             self.migrations.on_committed(changeset, has_writes=self._has_writes)
         finally:
@@ -150,6 +159,7 @@ class Transaction:
             self.savepoints = []
             self.on_undo()
             self._has_schema_changes = self._has_writes = False
+            self._sources = set()
 
     def on_undo(self) -> None:
         """Call it after a rollback to a savepoint."""
@@ -185,19 +195,21 @@ class Transaction:
         assert self._capture is not None
         self._capture.begin_statement()
         self._has_writes = True
-        text = self._rewritten.get(sql)
-        if text is None:
-            text = self._rewritten[sql] = self._rewrite(sql)
-        return text
+        write = self._rewritten.get(sql)
+        if write is None:
+            write = self._rewritten[sql] = self._rewrite(sql)
+        self._sources.update(write.sources)
+        return write.text
 
-    def _rewrite(self, sql: str) -> str:
+    def _rewrite(self, sql: str) -> _Write:
         connection = self.connection
         items = parse(sql)
         found = find(connection, "table", inserts.target_of(items).name)
         if found is None:
-            return sql
+            return _Write(sql, [])
         table, _ = found
         select = "SELECT +sql FROM main.sqlite_master WHERE type = 'index' AND tbl_name = ? AND instr(sql, ?)"
         indexes = [definition_in(sql) for (sql,) in connection.execute(select, (table, IS_TWIN)).fetchall()]
         loose = [index for index in indexes if isinstance(index, IndexDefinition)]
-        return inserts.rewritten(sql, items, layout_of(connection, table), loose)
+        sources = [source[0] for name in inserts.sources_of(items) if (source := find(connection, "table", name))]
+        return _Write(inserts.rewritten(sql, items, layout_of(connection, table), loose), sources)

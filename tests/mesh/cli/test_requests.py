@@ -41,7 +41,7 @@ ALLOWED = {
         table-batch table-get-many* table-expire table-lacking* table-fill table-clear table-defaults
         table-scan* table-share* table-unique-write table-duplicates* table-holders*
         declared-share* declared-commit declared-name* declared-class-tables* declared-class-columns*
-        declared-duplicates*
+        declared-duplicates* declared-skipped*
         turn-begin* turn-stamp* turn-renew* turn-hold* turn-commit
         trash-delete trash-revert trash-batch trash-list* trash-undelete trash-empty
         sql* sql-copy* sync-status* sync-confirm* sql-preview* space-tables* table-records* table-count*""",

@@ -63,8 +63,8 @@ def test_the_examples_of_the_reference_and_the_readme(tmp_path):
 
         alone = 'node={"discovery": False, "listen": "127.0.0.1:0"}, secret_file='
         assert run(reference.replace("secret_file=", alone)) == "[('tea', 3)]\n"
-        scripts = "scripts = ['CREATE TABLE n (n); INSERT INTO n VALUES (1)', 'UPDATE n SET n = n * 100']"
-        migrating = f"{scripts}\n{migrations}print(*db.execute('SELECT * FROM n'))"
+        steps = [["CREATE TABLE n (n)", "INSERT INTO n VALUES (1)"], ["UPDATE n SET n = n * 100"]]
+        migrating = f"migrations = {steps}\n{migrations}print(*db.execute('SELECT * FROM n'))"
         for _ in range(2):
             assert run(reference.replace("secret_file=", alone).replace("db.close()", migrating)).endswith("(100,)\n")
         run(readme.replace("?", "?discovery=false&listen=127.0.0.1:0&"))

@@ -169,6 +169,75 @@ def test_only_the_first_import_brings_the_version_of_its_file(hall, db, tmp_path
         assert version(db) == 7
 
 
+def test_a_new_site_deletes_no_row_that_the_same_migration_has_kept(hall, van):
+    steps = [f"{ITEMS}; {SEED}; CREATE TABLE sale (item)", "DELETE FROM item WHERE id NOT IN (SELECT item FROM sale)"]
+    upgrade(hall, in_script, steps[0], then="INSERT INTO sale VALUES (1), (2); UPDATE item SET price = 7 WHERE id = 1")
+    for site in (hall, van):
+        upgrade(site, in_script, *steps)
+    with together(hall, van) as dbs:
+        for db in dbs:
+            assert (version(db), rows(db, "SELECT * FROM item")) == (2, [(1, 7), (2, 2)])
+
+
+def test_what_a_migration_has_removed_does_not_return_with_older_code(hall, van):
+    first = f"{ITEMS}; {SEED}; CREATE TABLE old (id PRIMARY KEY); INSERT INTO old VALUES (1)"
+    upgrade(hall, in_script, first)
+    upgrade(van, in_script, first)
+    upgrade(hall, in_script, first, "DELETE FROM item WHERE id > 1; DROP TABLE old")
+    with together(hall, van) as dbs:
+        for db in dbs:
+            assert rows(db, "SELECT name, id FROM sqlite_master, item") == [("item", 1)]
+
+
+def by_revision(db, step, number):
+    """The statements of Alembic."""
+    created = "CREATE TABLE alembic_version (n PRIMARY KEY); INSERT INTO alembic_version VALUES ('r1')"
+    recorded = created if number == 1 else f"UPDATE alembic_version SET n = 'r{number}'"
+    each(db, f"BEGIN; {step}; {recorded}; COMMIT")
+
+
+COPY = "CREATE TABLE article (id, price); INSERT INTO article SELECT * FROM Item; DROP TABLE item"
+
+
+@pytest.mark.parametrize("step", [CENTS, COPY], ids=["update", "copy"])
+@pytest.mark.parametrize("run", [in_script, by_revision])
+def test_a_migration_that_only_a_new_site_has_run_is_not_skipped_silently(hall, van, run, step):
+    read = "PRAGMA user_version" if run is in_script else "SELECT n FROM alembic_version"
+    with hall.running() as db:
+        run(db, ITEMS, 1)
+        db.execute(SEED)
+    with van.running() as db:
+        for number, it in enumerate([ITEMS, step, "CREATE TABLE other (n)"], 1):
+            run(db, it, number)
+    with together(hall, van) as dbs:
+        for db in dbs:
+            with pytest.raises(
+                sqlite3.OperationalError, match=r"'item' has rows of (version 1|revision 'r1')"
+            ) as raised:
+                db.execute(read)
+        assert column(dbs[1], "SELECT price FROM item") == [1, 2, 3]
+        each(dbs[0], f"BEGIN; {CENTS}; {str(raised.value).partition('ends with')[2]}; COMMIT")
+        settle(hall, van)
+        assert column(dbs[1], read) == [3 if run is in_script else "r3"]
+
+
+@pytest.mark.parametrize("run", [in_script, by_revision])
+@pytest.mark.parametrize(("at_hall", "at_van"), [(2, 3), (3, 1), (2, 2)])
+def test_a_new_site_with_other_code_is_no_error_if_the_rows_are_converted(hall, van, run, at_hall, at_van):
+    steps = [
+        ITEMS,
+        CENTS,
+        "ALTER TABLE item ADD COLUMN note; CREATE TABLE tax (n PRIMARY KEY); INSERT INTO tax VALUES (1)",
+    ]
+    for site, last in ((hall, at_hall), (van, at_van)):
+        with site.running() as db:
+            for number, step in enumerate(steps[:last], 1):
+                run(db, step, number)
+                each(db, SEED if site is hall and number == 1 else "")
+    with together(hall, van) as (db, _):
+        assert version(db) == (max(at_hall, at_van) if run is in_script else 0)
+
+
 @pytest.mark.parametrize("dropper", ["hall", "van"])
 def test_a_drop_ends_a_table_that_it_has_not_seen_unless_that_has_had_rows(hall, van, dropper):
     tables = "CREATE TABLE empty (n); CREATE TABLE used (n)"
