@@ -26,6 +26,7 @@ from gossamer.crdt.tables.mirror_database import placeholders, quoted
 from gossamer.mesh.cli.output.printer import complain
 from gossamer.mesh.cli.output.progress import ProgressLine
 from gossamer.mesh.control.errors import ControlError
+from gossamer.mesh.dbapi.pragmas import user_version
 
 PART_ROWS = 50_000  # a node stores that many in about a second
 PART_BYTES = 8 << 20
@@ -36,12 +37,6 @@ _encode = Encoder().encode
 def is_declared(db: sqlite3.Connection, table: str) -> bool:
     select = "SELECT 1 FROM sqlite_master WHERE type = 'table' AND name = ? COLLATE NOCASE"
     return bool(db.execute(select, (table,)).fetchall())
-
-
-def _is_new(db: sqlite3.Connection) -> bool:
-    return not db.execute(
-        "SELECT 1 FROM sqlite_master UNION SELECT 1 FROM pragma_user_version WHERE user_version"
-    ).fetchall()
 
 
 def _refuse_changed_rows(count: int) -> None:
@@ -132,8 +127,8 @@ class SqliteImport:
     def _begin(self) -> TableLayout:
         """Begin a transaction in which the table exists."""
         self._db.execute("BEGIN")
-        if isinstance(self._source, SqliteTable) and self._source.user_version and _is_new(self._db):
-            self._db.execute(f"PRAGMA user_version = {self._source.user_version}")  # or the app would migrate again
+        if isinstance(self._source, SqliteTable) and self._source.user_version:
+            self._take_version(self._source.user_version)
         if not is_declared(self._db, self._source.name):
             for statement in self._source.statements:
                 try:
@@ -141,6 +136,15 @@ class SqliteImport:
                 except sqlite3.Error as refused:
                     raise BadFile([Problem(str(refused), "create the table yourself, and import again")]) from None
         return layout_of(self._db, self._source.name)
+
+    def _take_version(self, version: int) -> None:
+        """The app must neither migrate the imported rows again, nor skip a migration that they lack."""
+        present = user_version(self._db)
+        if not present and not self._db.execute("SELECT 1 FROM sqlite_master").fetchall():
+            self._db.execute(f"PRAGMA user_version = {version}")
+        elif present not in (0, version):
+            text = f"its user_version is {version}, and that of the directory is {present}"
+            raise BadFile([Problem(text, "migrate the older one first, or set the file's user_version to 0")])
 
     def _count(self) -> int:
         count: int = self._db.execute(f"SELECT count(*) FROM {quoted(self._source.name)}").fetchone()[0]

@@ -161,12 +161,14 @@ def test_the_version_belongs_to_its_transaction_and_to_each_copy(hall, van, tmp_
         assert version(db) == version(other) == 3
 
 
-def test_only_the_first_import_brings_the_version_of_its_file(hall, db, tmp_path):
-    for name, number in (("item", 7), ("other", 9)):
+def test_the_first_import_brings_the_version_of_its_file_and_others_must_fit(hall, db, tmp_path):
+    for name, number, code in (("item", 7, 0), ("same", 7, 0), ("plain", 0, 0), ("older", 6, 2)):
         with closing(sqlite3.connect(tmp_path / f"{name}.db")) as app:
             in_script(app, f"CREATE TABLE {name} (n)", number)
-        hall.command("table", "import", name, tmp_path / f"{name}.db")
+        printed = hall.command("table", "import", name, tmp_path / f"{name}.db", code=code)
         assert version(db) == 7
+    assert "its user_version is 6, and that of the directory is 7" in printed
+    assert column(db, "SELECT count(*) FROM sqlite_master") == [3]
 
 
 def test_a_new_site_deletes_no_row_that_the_same_migration_has_kept(hall, van):
