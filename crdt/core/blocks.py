@@ -49,7 +49,7 @@ SEPARATOR = "\ud800"  # between the keys in a cache. No key has it, since UTF-8 
 
 LIVE = 1  # the flag of an entry that has a visible value
 NOTABLE = 2  # it has a tombstone, a conflict or a bounded counter. Searches for those skip other entries
-NULL = 4  # it is a register whose one write is None. So a table skips the tombstones of its records
+NULL = 4  # it is a register whose one write is None. So a scan skips tombstones without inflating them
 EMPTY = 8  # the same with an empty list, as in the mark of a flat record. So a scan need not inflate the marks
 OF_VALUE = NULL | EMPTY
 _FLAGS_BY_VALUE = {PACKED_NONE: NULL, pack([]): EMPTY}

@@ -1,7 +1,7 @@
 """Rewrites an INSERT, so that it generates keys that are unique across replicas, and finds conflicts beside twins.
 
-Views and triggers are refused, so no other statement adds rows. The table itself stays as the program has declared it,
-and ``lastrowid``, ``RETURNING`` and ``OR IGNORE`` are SQLite's own. No parameter is added or moved.
+Views and triggers are refused, so no other statement adds rows. A changed declaration would show in reflection, and a
+trigger would break ``lastrowid`` and ``OR IGNORE``. No parameter is added or moved.
 """
 
 from __future__ import annotations
