@@ -48,26 +48,28 @@ _decode_stage = msgspec.msgpack.Decoder(_Stage).decode
 def note_commit(doc: DocumentWriter, changeset: Changeset, *, is_alone: bool) -> None:
     """Call it after the changeset was written."""
     sources = [key for key in changeset.sources if key != ALEMBIC_VERSIONS and was_declared(doc, key)]
-    empty = [key for key in sources if not has_mark(doc, _USER_ROWS, key)]
+    empty = _unmarked(doc, _USER_ROWS, sources)
     if changeset.is_migration and is_alone:
         _note_unconverted(doc, changeset, empty)
     is_from_users = not changeset.is_migration or len(empty) < len(sources)  # a copy of their rows counts too
-    filled = [
-        it.table for it in changeset.rows if (it.inserted or it.updated) and not has_mark(doc, _USER_ROWS, it.table)
-    ]
-    for key in filled if is_from_users or not changeset.has_version else ():
-        assign(doc, (*USED, key), True)
-    marked = filled if is_from_users else []
+    written = [rows.table for rows in changeset.rows if rows.inserted or rows.updated]
+    if is_from_users or not changeset.has_version:
+        for key in _unmarked(doc, USED, written):
+            assign(doc, (*USED, key), True)
     for change in changeset.schema:
         if change.action == "drop table" and not is_declared(doc, change.table):
             for section in (_USER_ROWS, USED):
                 delete(doc, (*section, change.table))
-    if changeset.has_version:
-        marked += _keys(doc, _USER_ROWS)
-    if marked:
+    first_filled = _unmarked(doc, _USER_ROWS, written) if is_from_users else []
+    renewed = _keys(doc, _USER_ROWS) if changeset.has_version else []
+    if first_filled or renewed:
         version, revisions = _present_stage(doc)
-        for key in marked:
+        for key in (*first_filled, *renewed):
             assign(doc, (*_USER_ROWS, key), [version, [*revisions]])
+
+
+def _unmarked(doc: DocumentWriter, section: tuple[str, str], tables: list[str]) -> list[str]:
+    return [key for key in tables if not has_mark(doc, section, key)]
 
 
 def _note_unconverted(doc: DocumentWriter, changeset: Changeset, tables: list[str]) -> None:

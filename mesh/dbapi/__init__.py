@@ -9,7 +9,7 @@ changed, rolls SQLite back, and sends that to the node, which alone commits to t
 - ``statements`` and ``pragmas`` tell what a statement does, and ``inserts`` makes it generate keys.
 - ``client_file`` opens the file, and ``class_tables`` reads the tables that have a class.
 - ``transaction`` holds the turn, ``schema_changes`` runs its DDL, and ``capture`` finds its changes.
-- ``migrations`` tells which of those have to lose to the concurrent work of users.
+- ``migrations`` tells which commits have to lose to the concurrent work of users.
 - ``loose_references`` enforces the foreign keys that SQLite cannot, after a merge has left duplicates.
 - ``node_calls`` has the requests, and ``clients`` the clients that ``connect`` has opened.
 """
