@@ -14,7 +14,7 @@ from gossamer.crdt.core.value import Value, check_key
 from gossamer.crdt.declared import catalog
 from gossamer.crdt.declared.changeset import Changeset, RowChanges
 from gossamer.crdt.declared.migrated_rows import MigratedRow
-from gossamer.crdt.declared.skipped_migrations import note_commit
+from gossamer.crdt.declared.skipped_migrations import note_commit, reads_user_rows
 from gossamer.crdt.document import Document
 from gossamer.crdt.engine.transaction import Transaction
 from gossamer.crdt.export.capture import estimate_entries
@@ -30,7 +30,7 @@ from gossamer.crdt.tables.generations import (
     mark_updates,
     next_generations,
 )
-from gossamer.crdt.tables.migration_notes import note_origin
+from gossamer.crdt.tables.migration_notes import Origin, note_origin
 from gossamer.crdt.tables.reading import ABSENT, StoredRecord, ids_in
 from gossamer.crdt.tables.row_deletes import delete_usual_rows, drop_tombstones
 from gossamer.crdt.tables.rows import Rows
@@ -45,6 +45,7 @@ MIGRATION_STAMP_MIN = EXPANDED_STAMP + 1  # for a clock that was never set; the 
 class _Author(NamedTuple):
     is_migration: bool
     is_alone: bool
+    reads_user_rows: bool
 
 
 def write_changeset(doc: Document, changeset: Changeset, *, is_alone: bool = False) -> None:
@@ -53,7 +54,7 @@ def write_changeset(doc: Document, changeset: Changeset, *, is_alone: bool = Fal
     The rows of a large table that it drops are deleted afterwards, since no change could hold them all.
     ``is_alone`` means that this machine knows no other one.
     """
-    author = _Author(changeset.is_migration, is_alone)
+    author = _Author(changeset.is_migration, is_alone, reads_user_rows(doc, changeset))
     emptied = _emptied_tables(doc, changeset)
     stamp = max(doc.hlc.weak(), MIGRATION_STAMP_MIN) if changeset.is_migration else None
     inserted = {rows.table: rows.inserted for rows in changeset.rows}
@@ -92,7 +93,7 @@ def _write_version(doc: Document, changeset: Changeset, author: _Author) -> None
     if changeset.version is not None:
         catalog.set_user_version(doc, changeset.version)
     if changeset.schema or changeset.is_migration:
-        note_origin(doc, catalog.user_version(doc), is_blind=author.is_alone)
+        note_origin(doc, Origin(catalog.user_version(doc), author.is_alone, author.reads_user_rows))
 
 
 def _write(doc: Document, changeset: Changeset, emptied: list[str], author: _Author) -> None:
@@ -126,7 +127,8 @@ def _write_rows(doc: Document, rows: RowChanges, author: _Author, *, is_emptied:
     key = rows.table
     if deleted := [id for id in rows.deleted if id not in rows.inserted]:
         if author.is_migration:  # a table of versions replaces its row, and must not keep both
-            note_origin(doc, catalog.user_version(doc), is_blind=author.is_alone and not rows.inserted)
+            is_blind = author.is_alone and not rows.inserted
+            note_origin(doc, Origin(catalog.user_version(doc), is_blind, author.reads_user_rows))
         reused = _reused_since(doc, rows, generations_of(doc, key, deleted))
         _delete(doc, key, [id for id in deleted if id not in reused])
     if rows.inserted:

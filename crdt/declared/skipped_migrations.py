@@ -45,13 +45,19 @@ class _Stage(NamedTuple):
 _decode_stage = msgspec.msgpack.Decoder(_Stage).decode
 
 
+def reads_user_rows(doc: DocumentWriter, changeset: Changeset) -> bool:
+    return any(has_mark(doc, _USER_ROWS, key) for key in _sources(doc, changeset))
+
+
+def _sources(doc: DocumentWriter, changeset: Changeset) -> list[str]:
+    return [key for key in changeset.sources if key != ALEMBIC_VERSIONS and was_declared(doc, key)]
+
+
 def note_commit(doc: DocumentWriter, changeset: Changeset, *, is_alone: bool) -> None:
     """Call it after the changeset was written."""
-    sources = [key for key in changeset.sources if key != ALEMBIC_VERSIONS and was_declared(doc, key)]
-    empty = _unmarked(doc, _USER_ROWS, sources)
     if changeset.is_migration and is_alone:
-        _note_unconverted(doc, changeset, empty)
-    is_from_users = not changeset.is_migration or len(empty) < len(sources)  # a copy of their rows counts too
+        _note_unconverted(doc, changeset, _unmarked(doc, _USER_ROWS, _sources(doc, changeset)))
+    is_from_users = not changeset.is_migration or reads_user_rows(doc, changeset)  # a copy of their rows counts too
     written = [rows.table for rows in changeset.rows if rows.inserted or rows.updated]
     if is_from_users or not changeset.has_version:
         for key in _unmarked(doc, USED, written):

@@ -6,8 +6,9 @@ had no effect, so here it loses too. A migration's writes have a weak timestamp,
 even to a delete. But one that replaces a user's update takes its rank, since it may be computed from that.
 
 Among themselves, migrations rank by their ``user_version``, and then by their place in the history of the cell,
-whenever each machine has run them. So a later revision wins, and only of two runs of the same one the earlier. Initial
-rows rank below all of that, since a new machine may insert them under its latest version.
+whenever each machine has run them. So a later revision wins. Of two runs of the same one, that with rows of users as
+its input wins, and then the earlier. Initial rows rank below all changes, since a new machine may insert them under its
+latest version.
 
 A key that is used again after a delete is a new row, with the next *generation* (``generations``). A delete ends the
 updates of the generation that it has seen, and of no later one. Concurrent inserts of a key are one row.
@@ -28,7 +29,7 @@ from gossamer.crdt.core.hlc import WEAK_STAMP_MAX
 from gossamer.crdt.core.rows import PACKED_NONE
 from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.tables.generations import FIRST, Followed, Generation, GenerationMarks
-from gossamer.crdt.tables.migration_notes import USED, has_mark, origin_of
+from gossamer.crdt.tables.migration_notes import USED, Origin, has_mark, origin_of
 from gossamer.crdt.types.register import Written
 
 _Marks: TypeAlias = dict[Written, Generation]
@@ -125,9 +126,10 @@ class RowMerge:
             return ()
         if stamp < WEAK_STAMP_MAX:
             followed = self._generations.followed_by(column, dot)
-            is_contested_change = len(writes) > 1 and (is_update or generation != FIRST)
-            version = max(origin_of(self._doc, dot).version, 0) if is_contested_change else 0
-            place = version, generation, is_update, followed.migrations, stamp  # weak timestamps fall with time
+            origin = origin_of(self._doc, dot) if len(writes) > 1 else Origin()
+            version = max(origin.version, 0) if is_update or generation != FIRST else 0
+            run = origin.reads_user_rows, stamp  # weak timestamps fall with time
+            place = version, generation, is_update, followed.migrations, *run
             if followed.user_stamp:
                 return _Rank.UPDATE, followed.user_stamp, *place
             creations = self._created_as(generation)

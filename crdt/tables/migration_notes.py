@@ -28,11 +28,13 @@ _ORIGINS = (TABLE_MARKS + CATALOG, "origins")
 class Origin(NamedTuple):
     """``version`` is the ``user_version``. ``since`` is the timestamp of the actor's first such mark.
 
-    A delete ``is_blind`` if its machine knows no other one, and puts no other rows into that table.
+    A delete ``is_blind`` if its machine knows no other one, and puts no other rows into that table. A migration
+    ``reads_user_rows`` if it changes or copies a table that has some.
     """
 
     version: int = 0
     is_blind: bool = False
+    reads_user_rows: bool = False
     since: int = 0
 
     def yields_to(self, other: Origin) -> bool:
@@ -57,9 +59,10 @@ def origin_of(doc: DocumentWriter, dot: Dot) -> Origin:
     return Origin()
 
 
-def note_origin(doc: DocumentWriter, version: int, *, is_blind: bool) -> None:
+def note_origin(doc: DocumentWriter, origin: Origin) -> None:
+    """Its ``since`` is ignored."""
     last = origin_of(doc, doc.upcoming << INDEX_BITS | doc.index)
-    origin = Origin(version, is_blind, last.since or doc.hlc.tick())
+    origin = origin._replace(since=last.since or doc.hlc.tick())
     if origin != last:
         assign(doc, (*_ORIGINS, key_for(doc.actor), str(doc.upcoming)), [*origin])
 

@@ -181,6 +181,25 @@ def test_a_new_site_deletes_no_row_that_the_same_migration_has_kept(hall, van):
             assert (version(db), rows(db, "SELECT * FROM item")) == (2, [(1, 7), (2, 2)])
 
 
+@pytest.mark.parametrize(
+    "step",
+    [
+        "CREATE TABLE cost (id PRIMARY KEY, cents); INSERT INTO cost SELECT id, price * 100 FROM item",
+        "ALTER TABLE item ADD COLUMN cents; UPDATE item SET cents = price * 100",
+    ],
+    ids=["copy", "backfill"],
+)
+def test_what_is_computed_from_the_rows_of_users_wins_over_what_a_new_site_has_computed_earlier(hall, van, step):
+    steps = [f"{ITEMS}; {SEED}", step]
+    upgrade(hall, in_script, steps[0], then="UPDATE item SET price = 77 WHERE id = 1")
+    upgrade(van, in_script, *steps)
+    time.sleep(1)  # the timestamps of migrations count seconds
+    upgrade(hall, in_script, *steps)
+    with together(hall, van) as dbs:
+        for db in dbs:
+            assert column(db, f"SELECT cents FROM {step.split()[2]} ORDER BY id") == [7700, 200, 300]
+
+
 def test_what_a_migration_has_removed_does_not_return_with_older_code(hall, van):
     first = f"{ITEMS}; {SEED}; CREATE TABLE old (id PRIMARY KEY); INSERT INTO old VALUES (1)"
     upgrade(hall, in_script, first)
