@@ -98,8 +98,9 @@ def skipped_migration(doc: DocumentWriter) -> str | None:
                     stage = f"revision {behind[0]!r:.80}" if behind else f"version {rows.version}"
                     return (
                         f"the table {key!r:.80} has rows of {stage} that were never migrated, since a new machine has "
-                        "run the later migrations before it had those rows. Convert them at one machine, in a "
-                        f"transaction that ends with PRAGMA user_version = {present.version}"
+                        "run the later migrations before it had those rows. At one machine, convert those that need "
+                        "it, but not the rows which the new machine has written or converted. To clear this error, "
+                        f"also with Alembic, that transaction ends with PRAGMA user_version = {present.version}"
                     )
     return None
 
