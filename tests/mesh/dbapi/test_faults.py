@@ -175,7 +175,7 @@ def test_a_disk_that_another_program_has_filled_refuses_commits_but_not_reads(sm
         db.executescript("CREATE TABLE t (n); INSERT INTO t VALUES ('before')")
         fill(small_disk)
         for _ in range(2):
-            with pytest.raises(sqlite3.OperationalError, match="disk is full"):
+            with pytest.raises(sqlite3.OperationalError, match=r"disk is (almost )?full"):
                 db.execute("INSERT INTO t VALUES (randomblob(200000))")
             assert not db.in_transaction
             assert column(db, "SELECT n FROM t") == ["before"]
