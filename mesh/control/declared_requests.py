@@ -76,10 +76,17 @@ class CommitDeclared(TableWrite, frozen=True, tag="declared-commit"):
             write_changeset(doc, self.changeset, is_alone=not space._replica.state.host.knows_other_disk())
 
     async def answer(self, node: CoreNode) -> Any:
-        answer = await super().answer(node)
+        try:
+            answer = await super().answer(node)
+        except TryAgain:
+            await self._acknowledge(node)  # the program's next read shows what has refused the commit
+            raise
+        await self._acknowledge(node)
+        return answer
+
+    async def _acknowledge(self, node: CoreNode) -> None:
         if (space := node._held(self.table.space)) is not None:
             await space._indexes.sql.acknowledge()
-        return answer
 
 
 class IsNameTaken(SpaceQuery, frozen=True, tag="declared-name"):

@@ -2,6 +2,7 @@
 
 import json
 import sqlite3
+from contextlib import closing
 
 import pytest
 
@@ -117,7 +118,9 @@ def test_a_drop_deletes_everywhere_and_rows_that_were_added_meanwhile_are_report
         assert rows(db, "SELECT * FROM t") == doctor(hall) == []
 
 
-def test_changing_a_row_that_another_site_has_deleted_meanwhile_fails_the_commit(hall, van):
+def test_changing_a_row_that_another_site_has_deleted_meanwhile_fails_the_commit(hall, van, monkeypatch):
+    for pause in ("PAUSE_NS", "POLL_NS"):  # so the file does not catch up by chance
+        monkeypatch.setattr(f"gossamer.mesh.state.replica.sql_publisher.{pause}", 500_000_000)
     with together(hall, van) as (db, other):
         db.executescript("CREATE TABLE t (id INTEGER PRIMARY KEY, a, b); INSERT INTO t VALUES (1, 0, 0), (2, 0, 0)")
         settle(hall, van)
@@ -125,6 +128,8 @@ def test_changing_a_row_that_another_site_has_deleted_meanwhile_fails_the_commit
             db.executescript(f"BEGIN; UPDATE t SET a = 1 WHERE id = {id}")
             other.execute(remote)
             van.client.confirm("all")
+            with closing(hall.connect()) as reader:
+                assert column(reader, "SELECT id FROM t") == [1, 2]
             if id == 1:
                 db.commit()
         with pytest.raises(sqlite3.OperationalError, match=r"has deleted the row '2'.*Nothing was written"):
