@@ -62,7 +62,7 @@ class RowMerge:
         self.creations = [mark for mark, generation in created.items() if generation.number in self.live]
 
     def _is_blind(self, tombstone: Written, created: _Marks) -> bool:
-        """Whether a new machine's migration has deleted its own copy of what an earlier machine has kept."""
+        """Whether a new machine's migration has deleted its own copy of what an earlier machine has created."""
         dot, stamp, _ = tombstone
         if stamp >= WEAK_STAMP_MAX or not created:
             return False

@@ -1,8 +1,8 @@
 """What the marks of the catalog tell about the authors of migrations, for ``declared_merges``.
 
 - ``origins/ACTOR/N`` is an ``Origin``. An actor writes one before a migration or a change of the schema, unless its
-  last one still holds. So a migration needs one mark for all its rows. Such a mark never changes, and no replica gets a
-  write without the marks before it.
+  last one still holds. So its rows share a mark, and only the deletes in a table may need another. Such a mark never
+  changes, and no replica gets a write without the marks before it.
 - ``used/TABLE`` exists once the table has had other rows than the initial ones of a version or revision.
 """
 
