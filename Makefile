@@ -86,7 +86,7 @@ test-regressions: $(STAMP)
 test-services soak: export PATH := $(PATH):$(abspath $(SERVICES))/bin
 
 test-services: $(VENV)/.adapters
-	$(BIN)/python -m pytest -m 'services and not soak' -rfEs tests/deploy tests/mesh/extensions $(TESTS)
+	$(BIN)/python -m pytest -m 'services and not soak' -rfEs tests/deploy tests/mesh/extensions tests/mesh/integrations $(TESTS)
 
 test-windows: $(STAMP) $(WINDOWS)/.installed
 	.ci/test-windows $(WINDOWS) --numprocesses 2 --dist loadfile --max-worker-restart 0 --hypothesis-profile few $(TESTS)

@@ -20,7 +20,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from gossamer.bench.table import Line, show
-from gossamer.mesh.extensions.dask.certificate import new_credentials
+from gossamer.mesh.integrations.dask.certificate import new_credentials
 from tests.lan.lan import Host, Lan, eventually
 
 CALLER = Path(__file__).with_name("dask_caller.py")

@@ -7,17 +7,17 @@ outside of the mesh. To offer such an agent to all members, use ``Node.import_a2
 from gossamer.extras import importing_extra
 
 with importing_extra("a2a"):
-    from gossamer.mesh.extensions.a2a.backend import A2ABackend
-    from gossamer.mesh.extensions.a2a.blocks import ToolCall, ToolResult, from_block, to_block
-    from gossamer.mesh.extensions.a2a.executor import A2AExecutorAgent
-    from gossamer.mesh.extensions.a2a.gateway import A2AGateway
-    from gossamer.mesh.extensions.a2a.parts import from_a2a, to_a2a
-    from gossamer.mesh.extensions.gateway.http.endpoint import Endpoint
-    from gossamer.mesh.extensions.gateway.http.oidc import Oidc
-    from gossamer.mesh.extensions.gateway.http.outbound import NotAllowed, Outbound
     from gossamer.mesh.extensions.http.admission import Limits
     from gossamer.mesh.extensions.http.callers import Caller, Callers, Tokens
     from gossamer.mesh.extensions.http.tls import Certificates, Tls
+    from gossamer.mesh.integrations.a2a.backend import A2ABackend
+    from gossamer.mesh.integrations.a2a.blocks import ToolCall, ToolResult, from_block, to_block
+    from gossamer.mesh.integrations.a2a.executor import A2AExecutorAgent
+    from gossamer.mesh.integrations.a2a.gateway import A2AGateway
+    from gossamer.mesh.integrations.a2a.parts import from_a2a, to_a2a
+    from gossamer.mesh.integrations.gateway.http.endpoint import Endpoint
+    from gossamer.mesh.integrations.gateway.http.oidc import Oidc
+    from gossamer.mesh.integrations.gateway.http.outbound import NotAllowed, Outbound
 
 __all__ = [
     "A2ABackend",

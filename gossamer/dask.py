@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING
 from gossamer.extras import importing_extra
 
 with importing_extra("dask"):
-    from gossamer.mesh.extensions.dask.machine import agent  # noqa: F401 - `gossamer run` finds it here
+    from gossamer.mesh.integrations.dask.machine import agent  # noqa: F401 - `gossamer run` finds it here
 
 __all__ = ["MeshCluster"]
 
 if TYPE_CHECKING:
-    from gossamer.mesh.extensions.dask.cluster import MeshCluster
+    from gossamer.mesh.integrations.dask.cluster import MeshCluster
 else:
 
     def __getattr__(name):
@@ -21,5 +21,5 @@ else:
         if name != "MeshCluster":
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         with importing_extra("dask"):
-            from gossamer.mesh.extensions.dask.cluster import MeshCluster
+            from gossamer.mesh.integrations.dask.cluster import MeshCluster
         return MeshCluster

@@ -7,13 +7,13 @@ members, use ``Node.import_mcp``.
 from gossamer.extras import importing_extra
 
 with importing_extra("mcp"):
-    from gossamer.mesh.extensions.gateway.http.endpoint import Endpoint
-    from gossamer.mesh.extensions.gateway.http.oidc import Oidc
-    from gossamer.mesh.extensions.gateway.http.outbound import NotAllowed, Outbound
     from gossamer.mesh.extensions.http.admission import Limits
     from gossamer.mesh.extensions.http.callers import Caller, Callers, Tokens
     from gossamer.mesh.extensions.http.tls import Certificates, Tls
-    from gossamer.mesh.extensions.mcp.server import MCPGateway
+    from gossamer.mesh.integrations.gateway.http.endpoint import Endpoint
+    from gossamer.mesh.integrations.gateway.http.oidc import Oidc
+    from gossamer.mesh.integrations.gateway.http.outbound import NotAllowed, Outbound
+    from gossamer.mesh.integrations.mcp.server import MCPGateway
 
 __all__ = [
     "Caller",

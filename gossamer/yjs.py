@@ -6,10 +6,10 @@
 from gossamer.extras import importing_extra
 
 with importing_extra("yjs"):
-    from gossamer.mesh.extensions.yjs.connection import Permit, Socket
-    from gossamer.mesh.extensions.yjs.document import text_offset
-    from gossamer.mesh.extensions.yjs.limits import RoomLimits
-    from gossamer.mesh.extensions.yjs.rooms import Rooms
-    from gossamer.mesh.extensions.yjs.sockets import RoomRequest
+    from gossamer.mesh.integrations.yjs.connection import Permit, Socket
+    from gossamer.mesh.integrations.yjs.document import text_offset
+    from gossamer.mesh.integrations.yjs.limits import RoomLimits
+    from gossamer.mesh.integrations.yjs.rooms import Rooms
+    from gossamer.mesh.integrations.yjs.sockets import RoomRequest
 
 __all__ = ["Permit", "RoomLimits", "RoomRequest", "Rooms", "Socket", "text_offset"]

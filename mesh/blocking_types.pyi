@@ -52,12 +52,12 @@ from gossamer.mesh.core.messenger import T as T_
 from gossamer.mesh.extensions.agents.conversation import Conversation
 from gossamer.mesh.extensions.agents.pools import Pool
 from gossamer.mesh.extensions.agents.records import AgentRecord
-from gossamer.mesh.extensions.archive.history import ArchiveList
+from gossamer.mesh.integrations.archive.history import ArchiveList
 from gossamer.mesh.extensions.backup.file import Backup
 from gossamer.mesh.extensions.blobs.blobs import BlobRef
 from gossamer.mesh.extensions.blobs.blobs import Data
-from gossamer.mesh.extensions.brokers.broker import Broker
-from gossamer.mesh.extensions.brokers.flow import RouteCounts
+from gossamer.mesh.integrations.brokers.broker import Broker
+from gossamer.mesh.integrations.brokers.flow import RouteCounts
 from gossamer.mesh.extensions.consensus.group.status import Voter
 from gossamer.mesh.extensions.consensus.group.status import VoterGroup
 from gossamer.mesh.extensions.consensus.recipes.keys import KeyEntry
@@ -66,9 +66,9 @@ from gossamer.mesh.extensions.consensus.recipes.lease import Lease
 from gossamer.mesh.extensions.consensus.recipes.lock import Holder
 from gossamer.mesh.extensions.consensus.recipes.lock import T as T____
 from gossamer.mesh.extensions.consensus.recipes.watch import KeyChange
-from gossamer.mesh.extensions.gateway.backends.base import Backend
-from gossamer.mesh.extensions.gateway.backends.base import Message
-from gossamer.mesh.extensions.gateway.backends.base import Reply
+from gossamer.mesh.integrations.gateway.backends.base import Backend
+from gossamer.mesh.integrations.gateway.backends.base import Message
+from gossamer.mesh.integrations.gateway.backends.base import Reply
 from gossamer.mesh.extensions.namespaces.namespace import T as T________
 from gossamer.mesh.extensions.tasks.api.handle import OnRead
 from gossamer.mesh.extensions.tasks.api.handle import T as T___

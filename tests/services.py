@@ -38,7 +38,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 from gossamer.bench.etcd_cluster import ENVIRONMENT as ETCD_ENVIRONMENT
 from gossamer.bench.etcd_cluster import member_command
-from tests.mesh.extensions.gateway.certificates import Authority, key_in_pem
+from tests.mesh.integrations.gateway.certificates import Authority, key_in_pem
 
 HOST = "127.0.0.1"
 START_S = 180.0  # RabbitMQ needs 7 s on a quiet machine, and ten times that on a busy one

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from gossamer.mesh.base.extensions import INSTALLED, NAMES
+from gossamer.mesh.base.extensions import INSTALLED, PACKAGES
 from tests.test_docs import ROOT, Reader, environment, readme_without_dask
 
 pytestmark = pytest.mark.posix
@@ -99,13 +99,13 @@ def source_without(names, folder):
     for package in ("crdt", "gossamer", "mesh", "sim", "transport"):
         shutil.copytree(ROOT / package, folder / package, symlinks=True)
     for name in names:
-        shutil.rmtree(folder / "mesh" / "extensions" / name)
+        shutil.rmtree(folder.joinpath(*PACKAGES[name].split(".")[1:]))
     return folder
 
 
 @pytest.fixture(scope="module")
 def core(tmp_path_factory):
-    return source_without(NAMES, tmp_path_factory.mktemp("core"))
+    return source_without(PACKAGES, tmp_path_factory.mktemp("core"))
 
 
 def output_of(program, source):
@@ -138,7 +138,7 @@ def test_the_lists_of_public_names_have_those_of_the_core(core):
 
 @pytest.mark.slow
 def test_a_node_can_be_observed_without_the_other_extensions(tmp_path):
-    source = source_without({*NAMES} - {"http", "observe"}, tmp_path)
+    source = source_without({*PACKAGES} - {"http", "observe"}, tmp_path)
     assert output_of(OBSERVED, source).split()[-1] == "metrics"
 
 
@@ -150,11 +150,11 @@ def test_a_member_is_invited_and_revoked(core, tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", NAMES)
+@pytest.mark.parametrize("name", PACKAGES)
 def test_one_extension_takes_only_those_along_that_need_it(name, tmp_path):
     absent = {name}
     for other, manifest in INSTALLED.items():
         if absent.intersection(manifest.needs):
             absent.add(other)
     left = output_of(ALL_THAT_IS_LEFT, source_without([name], tmp_path)).splitlines()[-1]
-    assert left.split() == [other for other in NAMES if other not in absent]
+    assert left.split() == [other for other in PACKAGES if other not in absent]

@@ -22,6 +22,7 @@ import pytest
 from aiohttp.test_utils import TestClient, TestServer
 
 from gossamer import NotReached
+from gossamer.mesh.base import extensions
 from gossamer.sim import World
 from tests.lan.lan import eventually
 from tests.public_api import MODULES, listed
@@ -205,7 +206,7 @@ def test_the_map_of_the_code_names_what_is_there() -> None:
     folders = [each.parent for each in ROOT.glob("mesh/*/__init__.py")]
     assert {f"{each.relative_to(ROOT)}/" for each in folders} | {"crdt/", "transport/", "sim/"} <= named
     drawing = (ROOT / "docs/architecture.md").read_text(encoding="utf-8").split("```")[1]
-    assert {each.parent.name for each in ROOT.glob("mesh/extensions/*/__init__.py")} <= {*drawing.split()}
+    assert {*extensions.NAMES} <= {*drawing.split()}
 
 
 def headings(page: Path) -> set[str]:

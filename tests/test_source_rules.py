@@ -69,15 +69,15 @@ CORES = (
     "mesh/extensions/tasks/execution/pace.py", "mesh/extensions/tasks/execution/position.py",
     "mesh/migrations/format_2/records.py", "mesh/migrations/format_5/*", "mesh/migrations/format_1/*",
     "mesh/migrations/release_names.py",
-    *(f"mesh/extensions/archive/{each}.py" for each in ("errors", "interface", "items", "columns", "sql")),
-    "mesh/base/adapter_errors.py", "mesh/extensions/archive/config.py", "mesh/extensions/audit/config.py",
+    *(f"mesh/integrations/archive/{each}.py" for each in ("errors", "interface", "items", "columns", "sql")),
+    "mesh/base/adapter_errors.py", "mesh/integrations/archive/config.py", "mesh/extensions/audit/config.py",
     "mesh/base/setting_names.py", "mesh/base/manifest.py", "mesh/base/extensions.py",
     "mesh/extensions/agents/config.py", "mesh/extensions/agents/breakers.py", "mesh/base/sizes.py",
     "mesh/extensions/records/task_names.py",
     "mesh/extensions/tasks/journal/lease_records.py", "mesh/extensions/tasks/journal/error_modules.py",
     *(f"mesh/extensions/audit/{each}.py" for each in ("chain", "witness", "flood")),
     "mesh/trust/principal.py", "mesh/trust/statements.py",
-    "mesh/extensions/agents/cron.py", "mesh/extensions/yjs/wire.py", "mesh/extensions/yjs/presence.py",
+    "mesh/extensions/agents/cron.py", "mesh/integrations/yjs/wire.py", "mesh/integrations/yjs/presence.py",
     "mesh/base/span_tree.py", "mesh/extensions/records/log.py", "mesh/extensions/records/wire.py",
     *(f"mesh/extensions/blobs/{each}.py" for each in ("wire", "log", "chunks", "puts")), "mesh/base/placement.py",
     *(f"mesh/extensions/folders/{each}.py" for each in ("errors", "head", "tree")),
@@ -103,7 +103,7 @@ DOORS = (
     "mesh/extensions/consensus/cli/held_command.py",  # supervises a real process, and never runs in a world
     "mesh/extensions/exec/files.py",  # the real files of real commands, which never run in a world
     "mesh/core/stopped_sql.py",  # a command reads a real directory, without a node
-    "mesh/extensions/dask/joblib_backend.py",  # names the type of joblib's futures, and makes keys for a real Dask
+    "mesh/integrations/dask/joblib_backend.py",  # names the type of joblib's futures, and makes keys for a real Dask
     "transport/system/*", "transport/system_env/*",
     "transport/runtime/threads.py", "transport/network/host_names.py", "sim/*",
     "transport/runtime/switch_interval.py", "mesh/core/function_threads.py", "mesh/core/executor_jobs.py",
@@ -123,11 +123,11 @@ DOORS = (
     "mesh/cli/input/import_ids.py",  # the ids of a command's import, which no simulation runs
     "mesh/extensions/http/tls.py",  # whether a certificate has expired
     "mesh/extensions/http/token_file.py",  # how long ago a real file has changed
-    "mesh/extensions/gateway/http/provider_keys.py",  # how old the keys of a real provider are
+    "mesh/integrations/gateway/http/provider_keys.py",  # how old the keys of a real provider are
     "mesh/extensions/http/refusal_log.py",  # the rate of a real server's log
-    "mesh/extensions/mcp/transports.py",  # a thread reads the error output of a real process
+    "mesh/integrations/mcp/transports.py",  # a thread reads the error output of a real process
     "mesh/extensions/observe/tracing/pipeline.py",  # threads send the last spans to a real collector
-    "mesh/extensions/brokers/rabbitmq.py",  # the time from which a real stream is read
+    "mesh/integrations/brokers/rabbitmq.py",  # the time from which a real stream is read
     "mesh/extensions/connections/worker.py",  # a thread for the client library of a real server
     "crdt/typed/validation.py", "mesh/extensions/tasks/journal/failures.py",  # import the class UUID, and generate none
     "crdt/tables/query.py", "crdt/tables/outline.py", "crdt/tables/cells.py", "crdt/typed/sizes.py",  # the same
@@ -399,7 +399,7 @@ def folder_imports() -> dict[str, dict[str, str]]:
 def part_of(folder: str) -> str:
     """A folder directly under ``mesh/``, an extension, or the commands of one, which use the whole node."""
     parts = Path(folder).parts
-    if parts[:2] in (("mesh", "extensions"), ("mesh", "migrations")):
+    if parts[:2] in (("mesh", "extensions"), ("mesh", "integrations"), ("mesh", "migrations")):
         return "/".join(parts[: 4 if parts[3:4] == ("cli",) else 3])
     return "/".join(parts[:2])
 
@@ -447,32 +447,36 @@ def test_the_modules_of_the_folders_extension_have_no_import_cycle() -> None:
 def test_only_the_facade_and_the_table_name_an_extension() -> None:
     """Neither in an import, nor in a text. The facade is ``Node``, ``Client``, and the other modules beside them."""
     allowed = {*ROOT.glob("mesh/*.py"), *sources(TABLE, "sim/__init__.py")}
-    allowed |= {*sources("mesh/extensions/*", "mesh/migrations/*", "sim/extensions/*")}
+    allowed |= {*sources("mesh/extensions/*", "mesh/integrations/*", "mesh/migrations/*", "sim/extensions/*")}
     wrong = [
         located(path, line, text.strip())
         for path in sources(*(f"{package}/*" for package in PACKAGES))
         if path not in allowed
         for line, text in enumerate(path.read_text(encoding="utf-8").splitlines(), 1)
-        if re.search(r"\b(mesh|sim)\.extensions\.\w", text)
+        if re.search(r"\b(mesh|sim)\.(extensions|integrations)\.\w", text)
     ]
     assert not wrong, "\n".join(wrong)
 
 
+EXTENSION_FOLDERS = {name: _by_folder(package).replace(".", "/") for name, package in extensions.PACKAGES.items()}
+
+
 def test_the_table_has_every_extension_after_those_that_it_needs() -> None:
-    folders = {each.parent.name for each in ROOT.glob("mesh/extensions/*/__init__.py")}
-    assert [*extensions.INSTALLED] == [*extensions.NAMES]
-    assert folders == {*extensions.NAMES}
+    manifests = [*ROOT.glob("mesh/extensions/*/__init__.py"), *ROOT.glob("mesh/integrations/*/__init__.py")]
+    assert [*extensions.INSTALLED] == [*extensions.PACKAGES]
+    assert {file.parent for file in manifests} == {ROOT / folder for folder in EXTENSION_FOLDERS.values()}
 
 
-@pytest.mark.parametrize("name", extensions.NAMES)
+@pytest.mark.parametrize("name", extensions.PACKAGES)
 def test_an_extension_needs_those_that_it_imports(name: str) -> None:
     imported = {
         module.split(".")[2]
-        for path in sources(f"mesh/extensions/{name}/*")
+        for path in sources(f"{EXTENSION_FOLDERS[name]}/*")
         for _, module in imports(path, for_types=True)
-        if module.startswith("mesh.extensions.")
+        if module.startswith(("mesh.extensions.", "mesh.integrations."))
     }
     assert imported - {name} <= {*extensions.INSTALLED[name].needs}
+    assert name in extensions.INTEGRATIONS or extensions.INTEGRATIONS.isdisjoint(extensions.INSTALLED[name].needs)
 
 
 # A mutant changes one inner part of the product.
@@ -541,8 +545,11 @@ def test_the_oldest_supported_python_can_read_it() -> None:
 
 
 def test_a_request_is_answered_by_the_extension_that_sends_it_or_by_one_that_it_needs() -> None:
-    folder = ROOT / "mesh" / "extensions"
-    texts = [(path.relative_to(folder).parts[0], path.read_text(encoding="utf-8")) for path in folder.rglob("*.py")]
+    texts = [
+        (name, path.read_text(encoding="utf-8"))
+        for name, folder in EXTENSION_FOLDERS.items()
+        for path in sources(f"{folder}/*")
+    ]
     owners = {tag: name for name, text in texts for tag in re.findall(r'tag="([\w.-]+)"', text)}
     asked = {(name, tag) for name, text in texts for tag in re.findall(r'\.ask\(\s*"([\w.-]+)"', text)}
     assert ("consensus", "locks") in asked
@@ -599,7 +606,7 @@ INTROSPECTING = (
     "mesh/core/function_threads.py",
     "mesh/extensions/agents/fingerprints.py",
     "mesh/extensions/blobs/sources.py",
-    "mesh/extensions/mcp/transports.py",
+    "mesh/integrations/mcp/transports.py",
     "mesh/extensions/tasks/execution/context.py",
     "mesh/extensions/tasks/execution/forgotten.py",
     "mesh/extensions/tasks/execution/names.py",

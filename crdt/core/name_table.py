@@ -23,7 +23,7 @@ class NameTable:
         if name not in self.homes:
             raise AttributeError(f"module {self._namespace['__name__']!r} has no attribute {name!r}")
         module, attribute = self.homes[name]
-        if ".extensions." in module:
+        if _is_optional(module):
             import_module(self._extensions).require_module(module, name)
         return self._namespace.setdefault(name, getattr(import_module(module), attribute))
 
@@ -32,9 +32,13 @@ class NameTable:
         return sorted(
             name
             for name, (module, _) in self.homes.items()
-            if ".extensions." not in module or import_module(self._extensions).is_module_installed(module)
+            if not _is_optional(module) or import_module(self._extensions).is_module_installed(module)
         )
 
     def all_names(self) -> list[str]:
         """The ``__dir__`` of the public module."""
         return sorted({*self._namespace, *self.installed_names()})
+
+
+def _is_optional(module: str) -> bool:
+    return ".extensions." in module or ".integrations." in module

@@ -26,8 +26,8 @@ from gossamer.mesh.base.own_code import is_own_code
 from gossamer.mesh.base.setting_names import variable_of
 from gossamer.mesh.cli.config.settings import setting_keys
 from gossamer.mesh.extensions.agents.cli.commands import run
-from gossamer.mesh.extensions.gateway.http.open_requests import OpenRequests
 from gossamer.mesh.extensions.observe.metrics.exposition import PREFIX
+from gossamer.mesh.integrations.gateway.http.open_requests import OpenRequests
 from gossamer.sim import World
 
 MODULES = ("gossamer", "gossamer.sim", "gossamer.crdt", "gossamer.a2a", "gossamer.mcp", "gossamer.dask", "gossamer.yjs")

@@ -47,8 +47,8 @@ def agent() -> Agent:
 
 async def serve_mesh(role: str, *bootstrap: str) -> None:
     """A node with the gateway, the agent, or both."""
-    from gossamer.mesh.extensions.a2a.gateway import A2AGateway
     from gossamer.mesh.extensions.http.admission import Limits
+    from gossamer.mesh.integrations.a2a.gateway import A2AGateway
 
     fast = Limits(requests_per_s=1e6, burst=10**6)
     async with AsyncExitStack() as opened:
@@ -73,7 +73,7 @@ async def serve_sdk() -> None:
     from a2a.types import AgentCapabilities, AgentCard, Part, Task
     from starlette.applications import Starlette
 
-    from gossamer.mesh.extensions.gateway.http.server import address_of, listen
+    from gossamer.mesh.integrations.gateway.http.server import address_of, listen
 
     class Echo(AgentExecutor):  # type: ignore[misc]
         async def execute(self, context: Any, event_queue: Any) -> None:

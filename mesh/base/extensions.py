@@ -10,8 +10,6 @@ from typing import TYPE_CHECKING, Any
 
 from gossamer.mesh.base.manifest import Manifest
 
-PACKAGE = "gossamer.mesh.extensions"
-
 # The folders whose manifests are read. Put each after those that it ``needs``, or it counts as not installed.
 # A name here does not make a node open the extension. ``Node._EXTENSIONS`` in ``mesh/node.py`` does that.
 NAMES = (
@@ -40,17 +38,20 @@ NAMES = (
     "brokers",
     "demo",
 )
+# These are in ``mesh/integrations``, and the others in ``mesh/extensions``.
+INTEGRATIONS = frozenset({"a2a", "archive", "brokers", "dask", "gateway", "mcp", "registries", "yjs"})
+PACKAGES = {name: f"gossamer.mesh.{'integrations' if name in INTEGRATIONS else 'extensions'}.{name}" for name in NAMES}
+_PARENTS = ("gossamer.mesh.extensions.", "gossamer.mesh.integrations.", "gossamer.sim.extensions.")
 
 
 def _read_manifests() -> dict[str, Manifest]:
     installed: dict[str, Manifest] = {}
-    for name in NAMES:
-        module = f"{PACKAGE}.{name}"
+    for name, package in PACKAGES.items():
         try:
             # A deleted folder in which only ``__pycache__`` is left can still be imported, and has no manifest.
-            manifest = getattr(import_module(module), "MANIFEST", None)
+            manifest = getattr(import_module(package), "MANIFEST", None)
         except ModuleNotFoundError as missing:
-            if missing.name not in (PACKAGE, module):
+            if missing.name not in (package, package.rpartition(".")[0]):
                 raise
             continue
         if manifest is not None and all(needed in installed for needed in manifest.needs):
@@ -68,14 +69,14 @@ def require(name: str, what: str) -> None:
         from gossamer.mesh.base.adapter_errors import MissingExtra
 
         raise MissingExtra(
-            f"{what} needs the extension {name!r}, but mesh/extensions lacks that folder or one that it needs",
+            f"{what} needs the extension {name!r}, but its folder is missing, or that of one which it needs",
             "Install the complete gossamer package",
         )
 
 
 def is_module_installed(module: str) -> bool:
     """False if ``module`` belongs to an extension that is not installed."""
-    return not module.startswith((f"{PACKAGE}.", "gossamer.sim.extensions.")) or module.split(".")[3] in INSTALLED
+    return not module.startswith(_PARENTS) or module.split(".")[3] in INSTALLED
 
 
 def require_module(module: str, what: str) -> None:
@@ -87,7 +88,7 @@ def require_module(module: str, what: str) -> None:
 def load(name: str, target: str) -> Any:
     """Import and return ``target``, which is "module:name" relative to the folder of the extension ``name``."""
     module, _, attribute = target.partition(":")
-    return getattr(import_module(f"{PACKAGE}.{name}.{module}"), attribute)
+    return getattr(import_module(f"{PACKAGES[name]}.{module}"), attribute)
 
 
 def entry_points(group: str) -> dict[str, str]:
@@ -100,8 +101,8 @@ def entry_points(group: str) -> dict[str, str]:
 # ``NodeConfig`` has a field for each of these groups of settings, and type checkers have to know its class.
 if TYPE_CHECKING:
     from gossamer.mesh.extensions.agents.config import ScoreWeights as ScoreWeights
-    from gossamer.mesh.extensions.archive.config import ArchiveConfig as ArchiveConfig
     from gossamer.mesh.extensions.audit.config import AuditConfig as AuditConfig
+    from gossamer.mesh.integrations.archive.config import ArchiveConfig as ArchiveConfig
 else:
     _OWNERS = {"ScoreWeights": "agents", "ArchiveConfig": "archive", "AuditConfig": "audit"}
 

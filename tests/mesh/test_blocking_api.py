@@ -346,7 +346,7 @@ def test_every_method_works_without_await(
 
     for protocol in ("a2a", "mcp"):
         client = SimpleNamespace(**{f"import_{protocol}": imported})
-        monkeypatch.setitem(sys.modules, f"gossamer.mesh.extensions.{protocol}.client", client)
+        monkeypatch.setitem(sys.modules, f"gossamer.mesh.integrations.{protocol}.client", client)
     monkeypatch.chdir(tmp_path)
     for name, member in blocking_members(cls).items():
         path = f"{cls.__name__}.{name}"

@@ -13,7 +13,7 @@ import pytest
 from gossamer import Agent, Client, ControlSocket, Node
 from gossamer.mesh.base.urls.url import Url
 from gossamer.mesh.extensions.http.tls import Tls
-from tests.mesh.extensions.gateway.certificates import Authority
+from tests.mesh.integrations.gateway.certificates import Authority
 
 pytestmark = pytest.mark.posix
 

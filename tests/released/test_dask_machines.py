@@ -8,7 +8,7 @@ import pytest
 
 from gossamer.pytest_plugin import RUN_VARIABLE
 from tests.lan.lan import ROOT, lan_of
-from tests.mesh.extensions.dask.lab import Lab, change_address
+from tests.mesh.integrations.dask.lab import Lab, change_address
 
 pytestmark = [pytest.mark.released, pytest.mark.previous, pytest.mark.lan, pytest.mark.timeout(600)]
 

@@ -13,8 +13,8 @@ import pytest
 
 from gossamer.mesh.control.data_directories import folder_name
 from gossamer.mesh.extensions.agents.time_zones import zone_of
-from gossamer.mesh.extensions.archive.sqlite_file import connect
 from gossamer.mesh.extensions.blobs.temporary import OutputFile
+from gossamer.mesh.integrations.archive.sqlite_file import connect
 from gossamer.transport.errors import KeyFileUnsafe
 from gossamer.transport.keyfile import load_or_create_seed
 from gossamer.transport.system import access_lists, files, local_socket, tcp_table, win32

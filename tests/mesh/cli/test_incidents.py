@@ -27,10 +27,10 @@ from gossamer.mesh.extensions.observe.web.extension import WebExtension
 from gossamer.sim import SimNode, World
 from tests.mesh.extensions.backup.restored.shop import Shop
 from tests.mesh.extensions.backup.restored.test_cases import lose_all
-from tests.mesh.extensions.brokers.test_routes import bridge, shop
 from tests.mesh.extensions.namespaces.test_private import HR, Team
 from tests.mesh.extensions.observe.metrics.samples import Scrape
 from tests.mesh.extensions.tasks.support import start
+from tests.mesh.integrations.brokers.test_routes import bridge, shop
 from tests.mesh.test_client import connect
 
 

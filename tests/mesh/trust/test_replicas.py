@@ -9,7 +9,7 @@ import pytest
 
 from gossamer import AccessDenied, InvitationReused, Node, NotAdmitted
 from gossamer.mesh.core.diagnosis import _trust
-from gossamer.mesh.extensions.registries.memory import MemoryRegistry
+from gossamer.mesh.integrations.registries.memory import MemoryRegistry
 from gossamer.mesh.trust import gate
 from gossamer.sim import World
 from tests.mesh.trust.test_admission import alive, events, invited, meet, publish, through

@@ -14,9 +14,9 @@ from hypothesis import strategies as st
 from msgspec import Raw
 
 from gossamer import ValueRefused
-from gossamer.mesh.extensions.brokers import bodies
 from gossamer.mesh.extensions.consensus.recipes.values import encode_value, pack_value
 from gossamer.mesh.extensions.tasks.journal import entries, values
+from gossamer.mesh.integrations.brokers import bodies
 from gossamer.mesh.messaging.content.body import encode_body
 from gossamer.mesh.state.store import encode_record
 from gossamer.transport import codec

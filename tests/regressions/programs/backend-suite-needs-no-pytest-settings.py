@@ -4,7 +4,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-SUITE = "gossamer.mesh.extensions.gateway.backends.suite"
+SUITE = "gossamer.mesh.integrations.gateway.backends.suite"
 
 
 def passes(backend):

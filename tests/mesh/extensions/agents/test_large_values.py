@@ -18,7 +18,7 @@ from gossamer.mesh.extensions.agents.large_values import ARGUMENTS, RESULT, VALU
 from gossamer.sim import World
 from gossamer.transport import codec
 from tests import inside
-from tests.mesh.extensions.gateway.agents import two_nodes
+from tests.mesh.integrations.gateway.agents import two_nodes
 
 SECRET = "the secret of one test"
 LARGE = b"z" * (1 << 20)

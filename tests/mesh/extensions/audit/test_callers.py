@@ -118,7 +118,7 @@ async def test_a_caller_of_a_gateway_has_the_rights_of_its_name(hall: Hall) -> N
     from a2a.utils.errors import A2AError
 
     from gossamer.a2a import A2AGateway
-    from tests.mesh.extensions.a2a.test_a2a import answers, message
+    from tests.mesh.integrations.a2a.test_a2a import answers, message
 
     async with (
         A2AGateway(hall.node, tokens={TOKEN: Caller("ann")}) as gateway,
@@ -166,7 +166,7 @@ async def test_a_revoked_gateway_says_why_it_has_no_agents(hall: Hall) -> None:
 
     from gossamer.a2a import A2AGateway
     from gossamer.mcp import MCPGateway
-    from tests.mesh.extensions.a2a.test_a2a import answers, message
+    from tests.mesh.integrations.a2a.test_a2a import answers, message
 
     async with MCPGateway(hall.node) as tools, mcp.Client(tools.url) as caller, A2AGateway(hall.node) as gateway:
         client = await create_client(gateway.url, ClientConfig(streaming=False))

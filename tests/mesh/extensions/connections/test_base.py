@@ -95,9 +95,11 @@ with gossamer.Node(listen="127.0.0.1:0", discovery=False):
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     imported, running = (line.split() for line in done.stdout.splitlines())
     libraries = {"aio_pika", "asyncpg", "confluent_kafka", "dns", "kazoo", "pymongo", "redis"}
-    assert not [each for each in imported if each.startswith("gossamer.mesh.extensions")]
     assert not [
-        each for each in running if each in libraries or each.startswith("gossamer.mesh.extensions.registries.")
+        each for each in imported if each.startswith(("gossamer.mesh.extensions", "gossamer.mesh.integrations"))
+    ]
+    assert not [
+        each for each in running if each in libraries or each.startswith("gossamer.mesh.integrations.registries.")
     ]
 
 

@@ -14,9 +14,9 @@ from urllib.parse import quote
 import pytest
 
 from gossamer import AdapterError, ArchiveQuery, ArchiveRow, InvalidUrl, Url
-from gossamer.mesh.extensions.archive.drivers import DRIVERS
-from gossamer.mesh.extensions.archive.reader import read_archive
-from gossamer.mesh.extensions.brokers.ends import DRIVERS as BROKERS
+from gossamer.mesh.integrations.archive.drivers import DRIVERS
+from gossamer.mesh.integrations.archive.reader import read_archive
+from gossamer.mesh.integrations.brokers.ends import DRIVERS as BROKERS
 from tests.services import Authority, MongoDB, PostgreSQL, Redis, need_client
 
 pytestmark = pytest.mark.services

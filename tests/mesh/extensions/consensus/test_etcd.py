@@ -31,7 +31,7 @@ from gossamer.mesh.extensions.consensus.base.errors import (
 from gossamer.mesh.extensions.consensus.etcd.backend import EtcdBackend
 from gossamer.mesh.extensions.consensus.etcd.url import EtcdUrl
 from gossamer.sim.checkers.linearizability import NEVER, Answer, Operation, linearizable
-from tests.mesh.extensions.gateway.certificates import Authority
+from tests.mesh.integrations.gateway.certificates import Authority
 
 ALL, LONG_S = Range(b"a", b"z"), 60.0
 

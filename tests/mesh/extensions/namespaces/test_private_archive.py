@@ -3,7 +3,7 @@
 import pytest
 
 from gossamer import ArchiveQuery, MemoryArchive
-from gossamer.mesh.extensions.archive.extension import ArchiveExtension
+from gossamer.mesh.integrations.archive.extension import ArchiveExtension
 from gossamer.mesh.trust.statements import Privacy
 from gossamer.sim import World
 from gossamer.sim.checkers.wiretap import mark

@@ -12,8 +12,8 @@ import pytest
 from gossamer import Agent, Client, Node, NotAsked, TaskContext, TaskHandle
 from gossamer.mesh.cli.input.own_client import answer_through
 from gossamer.sim import World
-from tests.mesh.extensions.gateway.agents import ANY
 from tests.mesh.extensions.tasks.support import start
+from tests.mesh.integrations.gateway.agents import ANY
 from tests.mesh.test_client import connect
 
 UNFIT = ["a"]
@@ -124,8 +124,8 @@ async def test_a_remote_agent_is_answered_strictly(node: Node) -> None:
 @pytest.mark.slow
 async def test_the_a2a_gateway_answers_strictly(node: Node) -> None:
     pytest.importorskip("a2a", reason="needs gossamer[a2a]")
-    from gossamer.mesh.extensions.a2a.backend import A2ABackend
-    from gossamer.mesh.extensions.a2a.gateway import A2AGateway
+    from gossamer.mesh.integrations.a2a.backend import A2ABackend
+    from gossamer.mesh.integrations.a2a.gateway import A2AGateway
 
     backend = A2ABackend()
     async with A2AGateway(node) as gateway:
@@ -138,8 +138,8 @@ async def test_the_a2a_gateway_answers_strictly(node: Node) -> None:
 @pytest.mark.slow
 async def test_the_mcp_gateway_answers_strictly(node: Node) -> None:
     mcp = pytest.importorskip("mcp", reason="needs gossamer[mcp]")
-    from gossamer.mesh.extensions.mcp.server import MCPGateway
-    from tests.mesh.extensions.mcp.test_mcp_tasks import next_call, text
+    from gossamer.mesh.integrations.mcp.server import MCPGateway
+    from tests.mesh.integrations.mcp.test_mcp_tasks import next_call, text
 
     async with MCPGateway(node) as gateway, mcp.Client(gateway.url) as client:
         question = next_call(await client.call_tool("pick"))

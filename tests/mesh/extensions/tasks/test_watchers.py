@@ -21,8 +21,8 @@ from gossamer import Agent, Client, ControlSocket, Fatal, Node, Reply, TaskConte
 from gossamer.mesh.cli.__main__ import run
 from gossamer.mesh.extensions.tasks.control import TaskWatch
 from gossamer.sim import World
-from tests.mesh.extensions.gateway.agents import ANY
 from tests.mesh.extensions.tasks.support import events_of, owner_of, start
+from tests.mesh.integrations.gateway.agents import ANY
 from tests.mesh.test_client import connect
 
 WITHIN_S = 600

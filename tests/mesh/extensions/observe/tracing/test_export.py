@@ -17,8 +17,8 @@ from aiohttp.test_utils import TestServer
 
 from gossamer import Agent, Client, Node, TaskContext
 from gossamer.sim import World
-from tests.mesh.extensions.gateway.agents import two_nodes
 from tests.mesh.extensions.observe.tracing.support import ancestry, trace_of
+from tests.mesh.integrations.gateway.agents import two_nodes
 
 pytest.importorskip("opentelemetry.exporter.otlp.proto.http", reason="needs gossamer[otel]")
 

@@ -9,9 +9,9 @@ import aiohttp
 import pytest
 
 from gossamer import Agent, TaskContext
-from gossamer.mesh.extensions.gateway.http.request_spans import request_span
-from tests.mesh.extensions.gateway.agents import two_nodes
+from gossamer.mesh.integrations.gateway.http.request_spans import request_span
 from tests.mesh.extensions.observe.tracing.support import ancestry, trace_of
+from tests.mesh.integrations.gateway.agents import two_nodes
 
 TRACEPARENTS = [f"00-{digit * 32}-b7ad6b7169203331-01" for digit in "abcd"]
 CALL = "call shout > request default/echo/shout > handle default/echo/shout @host"

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.mesh.extensions.gateway.certificates import Authority
 from tests.mesh.extensions.observe.web.page_nodes import bearer, served
+from tests.mesh.integrations.gateway.certificates import Authority
 
 MANUAL = Path(__file__).parents[5] / "docs/operations/live-page.md"
 ((HOST, SITE),) = re.findall(r"--web-host (\S+)\n```\n\n```nginx\n(.*?)```", MANUAL.read_text("utf-8"), re.DOTALL)

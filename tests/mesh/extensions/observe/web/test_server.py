@@ -25,8 +25,8 @@ from gossamer.mesh.extensions.observe.web import api, control
 from gossamer.mesh.extensions.observe.web.own_node import OwnNode
 from gossamer.mesh.extensions.observe.web.server import STATIC, serving
 from tests.lan.lan import NEVER_S
-from tests.mesh.extensions.gateway.certificates import Authority
 from tests.mesh.extensions.observe.web.page_nodes import bearer, served
+from tests.mesh.integrations.gateway.certificates import Authority
 
 TOKEN = "0123456789abcdef"
 

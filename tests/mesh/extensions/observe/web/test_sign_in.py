@@ -16,10 +16,10 @@ from cryptography.hazmat.primitives.serialization import NoEncryption, load_pem_
 from gossamer import Agent
 from gossamer.mesh.extensions.observe.web.own_token import OwnToken
 from tests.mesh.cli.nodes import Nodes
-from tests.mesh.extensions.gateway.certificates import Authority
 from tests.mesh.extensions.observe.web.browser import CHROMIUM, Tab, attached, chromium
 from tests.mesh.extensions.observe.web.page_nodes import served
 from tests.mesh.extensions.observe.web.test_proxy import needs_nginx, proxied
+from tests.mesh.integrations.gateway.certificates import Authority
 
 pytestmark = [
     pytest.mark.slow,
