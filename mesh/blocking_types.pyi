@@ -42,8 +42,8 @@ from gossamer.mesh.control.client.blocking_reads import Other as Other_
 from gossamer.mesh.control.client.blocking_table import Other as Other__
 from gossamer.mesh.control.client.sql import T as T_________
 from gossamer.mesh.control.client.table import ClientTable
-from gossamer.mesh.control.state_requests import Level
-from gossamer.mesh.control.sync_requests import SyncStatus
+from gossamer.mesh.control.requests.state_requests import Level
+from gossamer.mesh.control.requests.sync_requests import SyncStatus
 from gossamer.mesh.core.handles import T as T__
 from gossamer.mesh.core.membership import Member
 from gossamer.mesh.core.messenger import MessageHandlerT

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from gossamer.mesh.control import node_requests
 from gossamer.mesh.control.client.local_node import Admission
-from gossamer.mesh.control.socket_extension import ControlSocket
+from gossamer.mesh.control.requests import node_requests
+from gossamer.mesh.control.server.socket_extension import ControlSocket
 from gossamer.mesh.core.extension import Extension
 from gossamer.mesh.core.known_addresses import Known
 from gossamer.mesh.core.runtime import Runtime

@@ -27,8 +27,8 @@ from gossamer.mesh.control.client.errors import MeshUnreachable
 from gossamer.mesh.control.client.failover import Memory
 from gossamer.mesh.control.client.folder_connection import FolderConnection
 from gossamer.mesh.control.client.local_node import Admission, ask_directory
-from gossamer.mesh.control.data_directories import START_LOCK
-from gossamer.mesh.control.turn_lock import pinned
+from gossamer.mesh.control.machine.data_directories import START_LOCK
+from gossamer.mesh.control.turns.turn_lock import pinned
 from gossamer.mesh.core.blocking import Blocking
 from gossamer.transport.base import Env, StorageInUse
 from gossamer.transport.mesh_keys import admission, spelled

@@ -44,7 +44,7 @@ OBSERVED = """
 import asyncio, msgspec
 import gossamer.mesh.extensions.observe.web.server
 from gossamer import Node
-from gossamer.mesh.control.requests import decode
+from gossamer.mesh.control.server.dispatch import decode
 from gossamer.mesh.core.extension import Extension
 
 async def main():

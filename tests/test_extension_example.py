@@ -15,8 +15,8 @@ from click.testing import CliRunner
 
 from gossamer import Agent, Closed, Extension, Node
 from gossamer.mesh.cli.commands import messages as message_commands
-from gossamer.mesh.control.connection import Client
-from gossamer.mesh.control.server import ControlServer
+from gossamer.mesh.control.machine.connection import Client
+from gossamer.mesh.control.server.socket_server import ControlServer
 from gossamer.sim import World
 from gossamer.sim.scenarios.split import everybody_sees_everybody
 

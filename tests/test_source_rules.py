@@ -98,7 +98,7 @@ CORE_NEVER = frozenset(
 # The world beside ``Env``: clocks, randomness, threads. Only its two implementations hold the door.
 DOORS = (
     "crdt/__init__.py",  # gives tables their locks, and starts no thread
-    "mesh/control/connection.py", "mesh/cli/input/takeovers.py",  # a command waits for real nodes
+    "mesh/control/machine/connection.py", "mesh/cli/input/takeovers.py",  # a command waits for real nodes
     "mesh/extensions/folders/cli/commands.py",  # a command waits for a real node to restart
     "mesh/extensions/consensus/cli/held_command.py",  # supervises a real process, and never runs in a world
     "mesh/extensions/exec/files.py",  # the real files of real commands, which never run in a world

@@ -18,7 +18,7 @@ HEAVY = {
     "greenlet",
     "jsonschema",
     "gossamer.mesh.cli",
-    "gossamer.mesh.control.log_positions",
+    "gossamer.mesh.control.server.log_positions",
     "gossamer.mesh.extensions.consensus.extension",
     "gossamer.mesh.extensions.tasks.engine",
     "prometheus_client",

@@ -22,8 +22,8 @@ from urllib.parse import urlencode
 import pytest
 
 from gossamer import Client
-from gossamer.mesh.control.connection import Client as Control
 from gossamer.mesh.control.errors import ControlError
+from gossamer.mesh.control.machine.connection import Client as Control
 from tests.lan.lan import eventually
 from tests.test_docs import blocks
 from tests.test_web_apps import ROOT, Site, frozen, kill, save_code_of_the_page

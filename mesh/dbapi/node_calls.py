@@ -18,7 +18,7 @@ from gossamer.mesh.client import Client
 from gossamer.mesh.control.client.blocks import open_block
 from gossamer.mesh.control.client.held_turn import LeasedTurn, LockedTurn, held_turn
 from gossamer.mesh.control.client.sent_write import send_write
-from gossamer.mesh.control.declared_requests import (
+from gossamer.mesh.control.requests.declared_requests import (
     CommitDeclared,
     FindSkippedMigration,
     IsNameTaken,
@@ -26,8 +26,8 @@ from gossamer.mesh.control.declared_requests import (
     ShareClassTables,
     ShareDeclared,
 )
+from gossamer.mesh.control.requests.table_requests import WAIT_MAX_S, GivenTable, Target
 from gossamer.mesh.control.session import Session
-from gossamer.mesh.control.table_requests import WAIT_MAX_S, GivenTable, Target
 from gossamer.mesh.core import data_in_use
 from gossamer.mesh.core.blocking import Blocking
 from gossamer.mesh.core.control_request import ControlRequest

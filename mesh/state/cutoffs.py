@@ -1,8 +1,8 @@
 """Computes the cutoff for revoking a write permission: the position in each affected log up to which writes stay valid.
 
 A cutoff that is too low undoes confirmed writes, and one that is too high lets the writer continue. So the node asks
-the other members for their positions first (``mesh/control/log_positions.py``). The methods receive the answers, by
-member, as ``heard``, which includes this node's own positions.
+the other members for their positions first (``mesh/control/server/log_positions.py``). The methods receive the answers,
+by member, as ``heard``, which includes this node's own positions.
 """
 
 from __future__ import annotations

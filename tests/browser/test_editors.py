@@ -12,7 +12,7 @@ from random import Random
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from gossamer.mesh.control.connection import Client
+from gossamer.mesh.control.machine.connection import Client
 from tests.browser.support import MARKS, browser_at, bundle
 from tests.mesh.cli.nodes import Nodes
 from tests.mesh.extensions.observe.web.browser import Tab

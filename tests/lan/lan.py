@@ -23,7 +23,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from gossamer.mesh.control.connection import Client
+from gossamer.mesh.control.machine.connection import Client
 
 ROOT = Path(__file__).resolve().parents[2]
 SWITCHES = 3

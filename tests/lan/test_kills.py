@@ -19,8 +19,8 @@ from typing import Any
 
 import pytest
 
-from gossamer.mesh.control.connection import Client
 from gossamer.mesh.control.errors import ControlError
+from gossamer.mesh.control.machine.connection import Client
 from tests.lan.lan import Host, Loopback, bound, eventually
 
 pytestmark = pytest.mark.timeout(600)

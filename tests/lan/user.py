@@ -10,7 +10,7 @@ import sys
 import time
 from pathlib import Path
 
-from gossamer.mesh.control.connection import Client, ControlError
+from gossamer.mesh.control.machine.connection import Client, ControlError
 
 EVERY_S = 0.02
 

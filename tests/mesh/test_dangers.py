@@ -11,7 +11,7 @@ import pytest
 from gossamer import ConsensusRefused, Node
 from gossamer.mesh.base import own_names
 from gossamer.mesh.base.dangers import Removal
-from gossamer.mesh.control import requests
+from gossamer.mesh.control.server import dispatch
 from gossamer.mesh.control.session import pack
 from gossamer.mesh.core.control_request import ControlQuery, DangerousRequest
 from gossamer.mesh.core.extension import Extension
@@ -64,11 +64,11 @@ def mesh() -> Iterator[World]:
 
 
 def ask(world: World, host: SimNode, **fields: Any) -> Any:
-    return world.run_in(host, requests.decode(pack(fields), Extension.control_of(host.node)).answer(host.node))
+    return world.run_in(host, dispatch.decode(pack(fields), Extension.control_of(host.node)).answer(host.node))
 
 
 def test_no_request_is_taken_as_harmless_by_default() -> None:
-    kinds = requests.requests_in((*requests.CORE, *Extension.control_of(Node())))
+    kinds = dispatch.requests_in((*dispatch.CORE, *Extension.control_of(Node())))
     assert {tag for tag, kind in kinds.items() if issubclass(kind, DangerousRequest)} == {*CASES}
     others = {tag for tag, kind in kinds.items() if not issubclass(kind, ControlQuery | DangerousRequest)}
     assert others == {*ORDINARY.split(), *AUDITED_OTHERWISE.split()}

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from gossamer.mesh.cli.output.member_health import health_cells
-from gossamer.mesh.control.node_requests import Members, diagnosis
+from gossamer.mesh.control.requests.node_requests import Members, diagnosis
 from gossamer.mesh.core import member_health
 from gossamer.sim import World
 

@@ -9,14 +9,14 @@ import pytest
 from msgspec.structs import replace
 
 from gossamer import MeshUnreachable
-from gossamer.mesh.control import requests
-from gossamer.mesh.control.extension import ClientsExtension
+from gossamer.mesh.control.server import dispatch
+from gossamer.mesh.control.server.extension import ClientsExtension
 from gossamer.mesh.protocol import record, roster
 from gossamer.sim import SimNode, World
 from gossamer.sim.scenarios.split import everybody_sees_everybody
 from gossamer.transport.identity import SIGNATURE_BYTES, NodeId
+from tests.mesh.control.test_client import connect
 from tests.mesh.extensions.tasks.support import start
-from tests.mesh.test_client import connect
 
 WAY = "members must run 0.8 or later: upgrade all through 0.8, one at a time, or stop all and upgrade all"
 
@@ -107,8 +107,8 @@ def answer_without_release(monkeypatch: pytest.MonkeyPatch, *, version: int, kno
     monkeypatch.setattr(ClientsExtension, "release", 0)
     monkeypatch.setattr(ClientsExtension, "protocol_version", version)
     if not knows_attach:
-        requests_in = requests.requests_in
-        monkeypatch.setattr(requests, "requests_in", lambda modules: {**requests_in(modules), "attach": None})
+        requests_in = dispatch.requests_in
+        monkeypatch.setattr(dispatch, "requests_in", lambda modules: {**requests_in(modules), "attach": None})
 
 
 @pytest.mark.parametrize("version", [0, 6], ids=["0.6", "0.7"])

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.mesh.test_client_batch import write
-from tests.mesh.test_client_tables import Product, Shop
+from tests.mesh.control.test_client_batch import write
+from tests.mesh.control.test_client_tables import Product, Shop
 
 
 def test_runs_keep_their_order_and_name_the_missing_record(world):

@@ -15,12 +15,12 @@ import pytest
 from gossamer import Duplicate, InvalidValue
 from gossamer.crdt import Document, Text
 from gossamer.crdt.tables import unique
-from gossamer.mesh.control import requests
+from gossamer.mesh.control.server import dispatch
 from gossamer.mesh.core.control_request import NoSuchRequest
 from gossamer.sim import World
 from tests import inside
+from tests.mesh.control.test_client import connect
 from tests.mesh.extensions.tasks.support import start
-from tests.mesh.test_client import connect
 
 
 class Team(Enum):
@@ -396,7 +396,7 @@ def test_a_large_group_reaches_a_client_whole(world):
 
 
 def test_a_member_that_cannot_check_writes_nothing(world, monkeypatch):
-    monkeypatch.setattr(requests, "CORE", tuple(it for it in requests.CORE if not it.endswith("unique_requests")))
+    monkeypatch.setattr(dispatch, "CORE", tuple(it for it in dispatch.CORE if not it.endswith("unique_requests")))
     (member,) = start(world, 1, lambda agent: None)
     host = connect(world, member)
     users = host.node.table("users", User, unique="email")

@@ -9,8 +9,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from gossamer.mesh.control.connection import Client
-from gossamer.mesh.control.data_directories import SOCKET
+from gossamer.mesh.control.machine.connection import Client
+from gossamer.mesh.control.machine.data_directories import SOCKET
 from tests.lan.lan import NEVER_S
 from tests.test_docs import ROOT, Reader, readme_without_dask
 from tests.windows import console

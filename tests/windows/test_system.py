@@ -11,7 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from gossamer.mesh.control.data_directories import folder_name
+from gossamer.mesh.control.machine.data_directories import folder_name
 from gossamer.mesh.extensions.agents.time_zones import zone_of
 from gossamer.mesh.extensions.blobs.temporary import OutputFile
 from gossamer.mesh.integrations.archive.sqlite_file import connect

@@ -24,7 +24,7 @@ def check(accept: bool, data: Path | None, mesh: str | None, as_json: bool) -> i
 
     Exit 0 if nothing is lost, 1 if damage remains. The JSON has the keys intact and lost.
     """
-    from gossamer.mesh.control.data_directories import stopped_directory
+    from gossamer.mesh.control.machine.data_directories import stopped_directory
 
     try:
         client = client_of(data, mesh)

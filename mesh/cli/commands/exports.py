@@ -107,7 +107,7 @@ def import_(file: Path, dry_run: bool, **done: Unpack[WriteOptions]) -> None:
 
     The JSON has the keys space, added, changed, deleted, losses, conflicts, durable and confirmed.
     """
-    from gossamer.mesh.control.export_requests import EXPORT_BYTES_MAX
+    from gossamer.mesh.control.requests.export_requests import EXPORT_BYTES_MAX
     from gossamer.mesh.control.session import PART_BYTES
 
     name = "standard input" if str(file) == "-" else str(file)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from gossamer.mesh.control import data_directories
-from gossamer.mesh.control.connection import connect, running
 from gossamer.mesh.control.errors import ControlError, NoNode
+from gossamer.mesh.control.machine import data_directories
+from gossamer.mesh.control.machine.connection import connect, running
 
 
 def new_secret() -> str:

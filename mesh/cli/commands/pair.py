@@ -91,7 +91,7 @@ def _show(events: Any, out: Output, own: Path | None) -> None:
 
 
 def _record(data: Path) -> None:
-    from gossamer.mesh.control.machine_node import record_machine_node
+    from gossamer.mesh.control.machine.machine_node import record_machine_node
 
     try:
         record_machine_node(data)

@@ -18,7 +18,7 @@ from gossamer.crdt.core.hlc import CLOCK_SET_S, LOGICAL_BITS
 from gossamer.crdt.table_files.source import BLOCK_BYTES
 from gossamer.crdt.tables.expiry import timed_id
 from gossamer.mesh.control.errors import ControlError
-from gossamer.mesh.control.remembered import write_private
+from gossamer.mesh.control.machine.remembered import write_private
 
 SUFFIX_BYTES = 4
 

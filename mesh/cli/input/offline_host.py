@@ -6,8 +6,8 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from gossamer.mesh.base.errors import MeshError
-from gossamer.mesh.control.data_directories import has_node_without_socket
 from gossamer.mesh.control.errors import ControlError, NoNode
+from gossamer.mesh.control.machine.data_directories import has_node_without_socket
 from gossamer.transport.base import StorageInUse
 
 
@@ -22,8 +22,8 @@ class OfflineHost(ExitStack):
         """Return False if another process runs the node. Raises ``ControlError`` if it cannot start here."""
         # These imports take half a second, and a running node makes them unnecessary.
         from gossamer.mesh.control.client.folder_locks import hosting
-        from gossamer.mesh.control.extension import ClientsExtension
-        from gossamer.mesh.control.socket_extension import ControlSocket
+        from gossamer.mesh.control.server.extension import ClientsExtension
+        from gossamer.mesh.control.server.socket_extension import ControlSocket
         from gossamer.mesh.core import blocking
         from gossamer.mesh.core.offline_node import OfflineNode
 

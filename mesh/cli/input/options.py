@@ -185,7 +185,7 @@ def client_of(data: Path | None, mesh: str | None, *, is_any: bool = False) -> A
         from gossamer.mesh.cli.input.own_client import RemoteControl, new_client
 
         return RemoteControl(new_client(data, mesh))
-    from gossamer.mesh.control.connection import connect
+    from gossamer.mesh.control.machine.connection import connect
 
     if ctx is not None and REACH.get(str(ctx.find_root().invoked_subcommand)) in ("any node", "any member"):
         return connect(data, mesh, is_any=True, warn=complain)

@@ -17,11 +17,12 @@ from gossamer.mesh.base.extensions import entry_points, load
 from gossamer.mesh.cli.input.key_files import read_invite
 from gossamer.mesh.cli.output.printer import complain
 from gossamer.mesh.client import Client
-from gossamer.mesh.control import connection, requests
 from gossamer.mesh.control.client.background import Background
 from gossamer.mesh.control.client.errors import MeshUnreachable
-from gossamer.mesh.control.connection import ANSWER_WAIT_S, END, connect
 from gossamer.mesh.control.errors import ConnectionLost, ControlError, Misused, NoNode, Refused, Unanswered
+from gossamer.mesh.control.machine import connection
+from gossamer.mesh.control.machine.connection import ANSWER_WAIT_S, END, connect
+from gossamer.mesh.control.server import dispatch
 from gossamer.mesh.control.session import Lost
 from gossamer.mesh.core.control_request import NotSo
 
@@ -73,7 +74,7 @@ class NamedRequest(dict[str, Any]):
         from gossamer.mesh.node import Node
 
         modules = [module for extension in Node._EXTENSIONS for module in extension.control]
-        kind = requests.requests_in((*requests.CORE, *modules)).get(self["do"])
+        kind = dispatch.requests_in((*dispatch.CORE, *modules)).get(self["do"])
         return kind is not None and kind.repeatable
 
 

@@ -10,8 +10,8 @@ import click
 
 from gossamer.crdt.core.errors import CrdtError
 from gossamer.mesh.base.errors import MeshError
-from gossamer.mesh.control.data_directories import has_host, stopped_directory
 from gossamer.mesh.control.errors import ConnectionLost, ControlError, NoNode
+from gossamer.mesh.control.machine.data_directories import has_host, stopped_directory
 from gossamer.mesh.core.control_request import NotSo
 from gossamer.mesh.core.stopped_node import StoredSpace, read_space
 from gossamer.transport.base import StorageInUse

@@ -21,8 +21,13 @@ from gossamer.crdt.tables.shape import ItemDefault
 from gossamer.crdt.tables.sql_tables import TableModel, stored_tables
 from gossamer.crdt.tables.unfit import COMMAND_REMEDY, with_remedy
 from gossamer.mesh.control.errors import ControlError
+from gossamer.mesh.control.requests.table_file_requests import (
+    BATCH_RECORDS_MAX,
+    TABLES_SHOWN,
+    declared_columns,
+    require_table,
+)
 from gossamer.mesh.control.sql_answer import SqlAnswer
-from gossamer.mesh.control.table_file_requests import BATCH_RECORDS_MAX, TABLES_SHOWN, declared_columns, require_table
 from gossamer.mesh.core.stopped_node import StoredSpace
 from gossamer.mesh.core.stopped_sql import read_models, run_statement
 

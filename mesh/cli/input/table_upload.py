@@ -22,8 +22,8 @@ from gossamer.crdt.table_files.source import BLOCK_BYTES
 from gossamer.mesh.cli.input.import_ids import ImportIds
 from gossamer.mesh.cli.output.printer import complain
 from gossamer.mesh.cli.output.progress import ProgressLine
-from gossamer.mesh.control.connection import Client
 from gossamer.mesh.control.errors import ConnectionLost, ControlError
+from gossamer.mesh.control.machine.connection import Client
 from gossamer.mesh.control.session import PART_BYTES
 
 Mode: TypeAlias = Literal["add", "update", "missing"]

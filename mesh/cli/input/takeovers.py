@@ -16,8 +16,8 @@ def across_takeovers(command: Callable[..., None]) -> Callable[..., None]:
     @wraps(command)
     def run(**options: Any) -> None:
         # Imported here, so that `--help` stays quick.
-        from gossamer.mesh.control.connection import TAKEOVER_POLL_S, TAKEOVER_S
-        from gossamer.mesh.control.data_directories import is_shared
+        from gossamer.mesh.control.machine.connection import TAKEOVER_POLL_S, TAKEOVER_S
+        from gossamer.mesh.control.machine.data_directories import is_shared
 
         deadline = time.monotonic() + TAKEOVER_S
         while True:

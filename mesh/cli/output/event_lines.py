@@ -8,7 +8,8 @@ from typing import Any
 
 from gossamer.mesh.base.escaping import escape
 from gossamer.mesh.cli.output.printer import EventLines
-from gossamer.mesh.control.node_requests import Process, diagnosis
+from gossamer.mesh.control.requests.node_requests import diagnosis
+from gossamer.mesh.control.server.process import Process
 from gossamer.mesh.core.diagnosis import IS_COPY, NEW_ISSUER, OUTCOMES, whom
 from gossamer.mesh.core.restore_extension import RestoreExtension
 from gossamer.mesh.node import Node

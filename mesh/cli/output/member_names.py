@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 
 from gossamer.mesh.base.escaping import escape
-from gossamer.mesh.control.connection import Client
 from gossamer.mesh.control.errors import ControlError
+from gossamer.mesh.control.machine.connection import Client
 
 ID_LETTERS = 51  # letters that identify the node: in the text of an actor, the 52nd includes a bit of its log id
 

@@ -7,11 +7,11 @@ from pathlib import Path
 
 from gossamer.mesh.cli.output.printer import complain
 from gossamer.mesh.cli.process.up_options import UpOptions
-from gossamer.mesh.control.connection import is_running
-from gossamer.mesh.control.data_directories import data_directories, used_directories
-from gossamer.mesh.control.machine_node import machine_node
-from gossamer.mesh.control.paired_mesh import find_machine_node, mesh_of, name_of
-from gossamer.mesh.control.remembered import recall, recall_secret_file
+from gossamer.mesh.control.machine.connection import is_running
+from gossamer.mesh.control.machine.data_directories import data_directories, used_directories
+from gossamer.mesh.control.machine.machine_node import machine_node
+from gossamer.mesh.control.machine.paired_mesh import find_machine_node, mesh_of, name_of
+from gossamer.mesh.control.machine.remembered import recall, recall_secret_file
 from gossamer.mesh.core.stored_members import is_invited, mesh_id
 
 # No advice here redirects into a file that may exist: that could destroy the only copy of a secret.

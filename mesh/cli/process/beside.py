@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from gossamer.mesh.control.errors import Misused, SecretChanged
-from gossamer.mesh.control.secret_watch import CHANGED, REMEDY, SecretSource, SecretWatch
+from gossamer.mesh.control.machine.secret_watch import CHANGED, REMEDY, SecretSource, SecretWatch
 from gossamer.mesh.node import Node
 from gossamer.transport.address import host_of
 

@@ -8,11 +8,11 @@ from typing import NamedTuple
 
 from gossamer.mesh.cli.process.joiner import Granted, Joiner, Skipped
 from gossamer.mesh.cli.process.up_options import UpOptions, candidates, other_secret, with_pairing
-from gossamer.mesh.control.connection import is_running
-from gossamer.mesh.control.data_directories import PAIRED_MEMBERS
 from gossamer.mesh.control.errors import ControlError, Misused
-from gossamer.mesh.control.machine_node import record_machine_node
-from gossamer.mesh.control.remembered import recall, remember_pairing
+from gossamer.mesh.control.machine.connection import is_running
+from gossamer.mesh.control.machine.data_directories import PAIRED_MEMBERS
+from gossamer.mesh.control.machine.machine_node import record_machine_node
+from gossamer.mesh.control.machine.remembered import recall, remember_pairing
 from gossamer.mesh.core.node import system_env
 from gossamer.mesh.core.stopped_node import stored_mesh
 from gossamer.mesh.core.stored_members import has_data, is_invited, known_addresses, known_keys, mesh_id

@@ -12,10 +12,10 @@ from pathlib import Path
 from gossamer.mesh.base.setting_names import VARIABLE_PREFIX
 from gossamer.mesh.cli.output.printer import complain
 from gossamer.mesh.cli.process.service_plan import PROGRAM, Plan
-from gossamer.mesh.control.connection import Client, is_running
 from gossamer.mesh.control.errors import ControlError, NoNode
-from gossamer.mesh.control.machine_node import record_service_node, service_folder, service_node
-from gossamer.mesh.control.remembered import recall, remember, write_private
+from gossamer.mesh.control.machine.connection import Client, is_running
+from gossamer.mesh.control.machine.machine_node import record_service_node, service_folder, service_node
+from gossamer.mesh.control.machine.remembered import recall, remember, write_private
 from gossamer.transport.system import services
 from gossamer.transport.system.files import remove
 from gossamer.transport.system.services.base import HEADER, START_S, Installer, ServiceFailed

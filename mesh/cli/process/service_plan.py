@@ -19,11 +19,16 @@ from gossamer.mesh.cli.config.command import current_configuration
 from gossamer.mesh.cli.config.configuration import EXCLUDED
 from gossamer.mesh.cli.config.given_options import given_options
 from gossamer.mesh.cli.output.printer import complain
-from gossamer.mesh.control.connection import Client, connect, is_running
-from gossamer.mesh.control.data_directories import data_directories, state_folder, stopped_directory, used_directories
 from gossamer.mesh.control.errors import ControlError, Misused, NoNode
-from gossamer.mesh.control.paired_mesh import find_machine_node, mesh_of, name_of
-from gossamer.mesh.control.remembered import Start, recall
+from gossamer.mesh.control.machine.connection import Client, connect, is_running
+from gossamer.mesh.control.machine.data_directories import (
+    data_directories,
+    state_folder,
+    stopped_directory,
+    used_directories,
+)
+from gossamer.mesh.control.machine.paired_mesh import find_machine_node, mesh_of, name_of
+from gossamer.mesh.control.machine.remembered import Start, recall
 from gossamer.mesh.core.stored_members import is_invited
 from gossamer.transport.keyfile import KEY_FILE
 from gossamer.transport.system.services.base import Service

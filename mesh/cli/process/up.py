@@ -35,14 +35,14 @@ from gossamer.mesh.cli.process.beside import check_secret_kept, watch_secret
 from gossamer.mesh.cli.process.service import report_ready, report_stopping
 from gossamer.mesh.cli.process.stopping import LINGER_S, exit_soon, handle_signals, stop_timeout_s
 from gossamer.mesh.cli.process.up_options import UpOptions, candidates, other_secret, with_pairing, with_role
-from gossamer.mesh.control import data_directories
 from gossamer.mesh.control.client.folder_locks import starting
-from gossamer.mesh.control.connection import is_running
 from gossamer.mesh.control.errors import ControlError, Misused
-from gossamer.mesh.control.remembered import FILE as REMEMBERED
-from gossamer.mesh.control.remembered import Start, recall, recall_secret_file, remember, this_machine
-from gossamer.mesh.control.secret_watch import SecretWatch
-from gossamer.mesh.control.server import ControlServer
+from gossamer.mesh.control.machine import data_directories
+from gossamer.mesh.control.machine.connection import is_running
+from gossamer.mesh.control.machine.remembered import FILE as REMEMBERED
+from gossamer.mesh.control.machine.remembered import Start, recall, recall_secret_file, remember, this_machine
+from gossamer.mesh.control.machine.secret_watch import SecretWatch
+from gossamer.mesh.control.server.socket_server import ControlServer
 from gossamer.mesh.core.node import HAND_OVER_S
 from gossamer.mesh.messaging.content.received import Message
 from gossamer.mesh.node import Node

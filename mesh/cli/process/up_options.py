@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, Any
 
 from gossamer.mesh.cli.config.settings import DEFAULTS, Settings
 from gossamer.mesh.cli.process.plugin import Plugin
-from gossamer.mesh.control import data_directories
-from gossamer.mesh.control.connection import is_running
 from gossamer.mesh.control.errors import ControlError
-from gossamer.mesh.control.machine_node import machine_node, paired_directories
-from gossamer.mesh.control.paired_mesh import PairedMesh, mesh_of, name_of, node_to_join, paired_mesh
-from gossamer.mesh.control.remembered import Remembered, first_host_name, recall
-from gossamer.mesh.control.secret_watch import SecretSource
+from gossamer.mesh.control.machine import data_directories
+from gossamer.mesh.control.machine.connection import is_running
+from gossamer.mesh.control.machine.machine_node import machine_node, paired_directories
+from gossamer.mesh.control.machine.paired_mesh import PairedMesh, mesh_of, name_of, node_to_join, paired_mesh
+from gossamer.mesh.control.machine.remembered import Remembered, first_host_name, recall
+from gossamer.mesh.control.machine.secret_watch import SecretSource
 from gossamer.mesh.core.config import DEFAULT, NodeConfig, Profile
 from gossamer.mesh.core.stored_members import known_keys, mesh_id
 

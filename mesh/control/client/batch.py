@@ -12,7 +12,7 @@ from gossamer.mesh.control.client.blocks import Block
 from gossamer.mesh.control.client.table import ClientTable
 from gossamer.mesh.control.client.table_memory import TableMemory
 from gossamer.mesh.control.client.transaction import TableWrite
-from gossamer.mesh.control.table_requests import BatchDelete, BatchPut, BatchSave
+from gossamer.mesh.control.requests.table_requests import BatchDelete, BatchPut, BatchSave
 from gossamer.mesh.core.blocking import live_object
 from gossamer.transport.errors import Misuse
 

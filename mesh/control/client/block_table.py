@@ -25,9 +25,9 @@ from gossamer.mesh.control.client.blocks import (
 )
 from gossamer.mesh.control.client.table_reads import TableReads, may_be_id
 from gossamer.mesh.control.client.transaction import WRITES_MAX, Step, TableWrite
-from gossamer.mesh.control.table_read_requests import GetRecord, GetRecords, TableRead
-from gossamer.mesh.control.table_requests import BatchDelete, BatchPut
-from gossamer.mesh.control.turn_requests import BlockWrite
+from gossamer.mesh.control.requests.table_read_requests import GetRecord, GetRecords, TableRead
+from gossamer.mesh.control.requests.table_requests import BatchDelete, BatchPut
+from gossamer.mesh.control.requests.turn_requests import BlockWrite
 from gossamer.transport.errors import Misuse
 
 if TYPE_CHECKING:

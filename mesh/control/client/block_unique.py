@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 from gossamer.crdt.core.value import Value
 from gossamer.crdt.tables.table_reader import Written
 from gossamer.crdt.tables.unique import Claims, Constraint, Holders, Values
-from gossamer.mesh.control.unique_requests import FindHolders
+from gossamer.mesh.control.requests.unique_requests import FindHolders
 
 if TYPE_CHECKING:
     from gossamer.mesh.control.client.table import ClientTable

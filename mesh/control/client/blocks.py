@@ -24,8 +24,8 @@ from gossamer.mesh.control.caller_thread import current_call, current_loop, to_l
 from gossamer.mesh.control.client.connection import Connection
 from gossamer.mesh.control.client.table_memory import TableMemory
 from gossamer.mesh.control.client.transaction import Step, TableWrite, Transaction
-from gossamer.mesh.control.ticket_lock import Ticket, TicketLock
-from gossamer.mesh.control.turn_lock import busy_error
+from gossamer.mesh.control.turns.ticket_lock import Ticket, TicketLock
+from gossamer.mesh.control.turns.turn_lock import busy_error
 from gossamer.transport.errors import Misuse
 
 _INNERMOST: ContextVar[Block | None] = ContextVar("gossamer.client_block", default=None)

@@ -11,9 +11,9 @@ from gossamer.crdt.tables.searches import NotCurrent
 from gossamer.mesh.control.caller_thread import current_call, to_loop
 from gossamer.mesh.control.client.connection import Connection
 from gossamer.mesh.control.link_session import LinkSession
+from gossamer.mesh.control.requests.table_read_requests import ShareTable
+from gossamer.mesh.control.requests.table_requests import Target
 from gossamer.mesh.control.session import Lost
-from gossamer.mesh.control.table_read_requests import ShareTable
-from gossamer.mesh.control.table_requests import Target
 
 if TYPE_CHECKING:
     from gossamer.mesh.state.disk.mirror_reader import MirrorReader

@@ -10,7 +10,7 @@ from gossamer.crdt.core.errors import Duplicate
 from gossamer.crdt.tables.unique import sorted_duplicates
 from gossamer.mesh.control.client.connection import Connection
 from gossamer.mesh.control.client.table_memory import TableMemory
-from gossamer.mesh.control.unique_requests import ListDeclaredDuplicates, ListDuplicates
+from gossamer.mesh.control.requests.unique_requests import ListDeclaredDuplicates, ListDuplicates
 
 
 async def duplicates_in(connection: Connection, memory: TableMemory, space: str) -> list[Duplicate]:

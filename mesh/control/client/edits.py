@@ -15,8 +15,8 @@ from gossamer.crdt.tables.reading import ABSENT
 from gossamer.mesh.control.client.blocks import Block
 from gossamer.mesh.control.client.table_reads import may_be_id
 from gossamer.mesh.control.client.transaction import TableWrite
-from gossamer.mesh.control.table_requests import BatchSave, EditDetails
-from gossamer.mesh.control.turn_requests import BatchEdit
+from gossamer.mesh.control.requests.table_requests import BatchSave, EditDetails
+from gossamer.mesh.control.requests.turn_requests import BatchEdit
 
 if TYPE_CHECKING:
     from gossamer.mesh.control.client.table import ClientTable

@@ -24,11 +24,11 @@ from gossamer.mesh.control.client.errors import MeshUnreachable
 from gossamer.mesh.control.client.failover import Memory
 from gossamer.mesh.control.client.local_node import Admission
 from gossamer.mesh.control.client.socket_pool import PooledSession, SocketPool
-from gossamer.mesh.control.connection import START_WAIT_S, STUCK_START_REMEDY, stuck_start
 from gossamer.mesh.control.link_session import LinkSession
-from gossamer.mesh.control.mesh_requests import Attach
+from gossamer.mesh.control.machine.connection import START_WAIT_S, STUCK_START_REMEDY, stuck_start
+from gossamer.mesh.control.server.attach import Attach
 from gossamer.mesh.control.session import Channel, Lost
-from gossamer.mesh.control.turn_lock import TurnLock
+from gossamer.mesh.control.turns.turn_lock import TurnLock
 from gossamer.mesh.core.control_request import ControlExchange, ControlStream, ControlUpload
 from gossamer.transport.backoff import Backoff
 from gossamer.transport.base import Env

@@ -8,7 +8,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
 from gossamer.mesh.base.simulated_process import own_directories
-from gossamer.mesh.control.data_directories import HOST_LOCK, START_LOCK
+from gossamer.mesh.control.machine.data_directories import HOST_LOCK, START_LOCK
 from gossamer.transport.base import StorageFault
 
 PROBE_S = 0.25  # ``Directories.is_locked`` holds the lock for microseconds, unless its process is preempted

@@ -1,4 +1,4 @@
-"""A client's side of a turn. ``mesh/control/turns.py`` has the design."""
+"""A client's side of a turn. ``mesh/control/turns/`` has the design."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from gossamer.mesh.base.error_values import EXPECTED
 from gossamer.mesh.base.errors import Closed
 from gossamer.mesh.control.caller_thread import after_interrupt
 from gossamer.mesh.control.client.connection import Connection
+from gossamer.mesh.control.requests.table_requests import WAIT_MAX_S
+from gossamer.mesh.control.requests.turn_requests import BeginTurn, HoldTurn, RenewTurn, Turn
 from gossamer.mesh.control.session import Channel, Lost
-from gossamer.mesh.control.table_requests import WAIT_MAX_S
-from gossamer.mesh.control.turn_lock import TurnClaim, TurnLock, busy_error
-from gossamer.mesh.control.turn_requests import BeginTurn, HoldTurn, RenewTurn, Turn
+from gossamer.mesh.control.turns.turn_lock import TurnClaim, TurnLock, busy_error
 from gossamer.mesh.core.control_request import NoSuchRequest
 from gossamer.transport.tasks import start_later
 

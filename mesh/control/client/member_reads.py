@@ -16,8 +16,8 @@ from gossamer.crdt.tables.outlined_model import OutlinedModel
 from gossamer.crdt.tables.query import Range
 from gossamer.crdt.tables.searches import START, Changes, Fetch, Found, Search, Steps
 from gossamer.mesh.control.client.connection import Connection
-from gossamer.mesh.control.table_read_requests import GetRecords, Scan, Select
-from gossamer.mesh.control.table_requests import Target
+from gossamer.mesh.control.requests.table_read_requests import GetRecords, Scan, Select
+from gossamer.mesh.control.requests.table_requests import Target
 
 T = TypeVar("T")
 

@@ -9,9 +9,9 @@ from msgspec.structs import replace
 from gossamer.mesh.base.errors import AnswerLost
 from gossamer.mesh.control.client.connection import Connection, member_of
 from gossamer.mesh.control.client.table_memory import TableMemory
+from gossamer.mesh.control.requests.table_requests import UNKNOWN_OUTCOME, TableWrite
+from gossamer.mesh.control.requests.unique_requests import UniqueWrite
 from gossamer.mesh.control.session import Lost
-from gossamer.mesh.control.table_requests import UNKNOWN_OUTCOME, TableWrite
-from gossamer.mesh.control.unique_requests import UniqueWrite
 
 
 async def send_write(connection: Connection, memory: TableMemory, request: TableWrite, action: str) -> Any:

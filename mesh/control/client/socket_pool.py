@@ -15,9 +15,9 @@ from typing import Any
 from weakref import WeakSet
 
 from gossamer.mesh.base.error_values import from_value
-from gossamer.mesh.control.data_directories import socket_of
+from gossamer.mesh.control.machine.data_directories import socket_of
+from gossamer.mesh.control.machine.socket_session import EXTEND, LENGTH, frame
 from gossamer.mesh.control.session import Channel, Kind, Session, pack, unpack
-from gossamer.mesh.control.socket_session import EXTEND, LENGTH, frame
 from gossamer.transport.runtime.process_forks import hold
 from gossamer.transport.system import local_socket
 

@@ -13,8 +13,8 @@ import msgspec
 
 from gossamer.mesh.control.client.connection import Connection
 from gossamer.mesh.control.client.table_memory import TableMemory
+from gossamer.mesh.control.requests.sql_requests import CopyTables
 from gossamer.mesh.control.session import MESSAGE_BYTES_MAX
-from gossamer.mesh.control.sql_requests import CopyTables
 from gossamer.mesh.state.disk.fork_gate import GATE
 from gossamer.mesh.state.disk.sqlite_copy import CopyFile, CopyPlan, require_absent, warn_of_unfit
 from gossamer.transport.base import Thread

@@ -23,8 +23,8 @@ from gossamer.mesh.control.caller_thread import to_loop
 from gossamer.mesh.control.client.connection import Connection
 from gossamer.mesh.control.client.member_reads import MemberReads
 from gossamer.mesh.control.client.table_memory import TableMemory
-from gossamer.mesh.control.table_read_requests import GetRecord, TableRead
-from gossamer.mesh.control.table_requests import GivenTable, Target
+from gossamer.mesh.control.requests.table_read_requests import GetRecord, TableRead
+from gossamer.mesh.control.requests.table_requests import GivenTable, Target
 
 if TYPE_CHECKING:
     from gossamer.crdt.tables.lookup import Catalog

@@ -12,8 +12,8 @@ from gossamer.crdt.tables.change import PlainChange, Record, RecordChange
 from gossamer.crdt.tables.reading import ABSENT
 from gossamer.mesh.base.errors import AnswerLost
 from gossamer.mesh.control.client.connection import Connection, member_of
+from gossamer.mesh.control.requests.table_read_requests import WatchTable
 from gossamer.mesh.control.session import Channel, Lost
-from gossamer.mesh.control.table_read_requests import WatchTable
 from gossamer.transport.tasks import resolve_if_pending, start_later
 
 

@@ -29,8 +29,8 @@ from gossamer.mesh.control.client.block_unique import BlockUnique
 from gossamer.mesh.control.client.connection import Connection
 from gossamer.mesh.control.client.held_turn import LeasedTurn, LockedTurn, held_turn
 from gossamer.mesh.control.client.table_memory import TableMemory
-from gossamer.mesh.control.table_requests import BatchDelete, BatchPut, BatchWithTrash, Target, WriteBatch
-from gossamer.mesh.control.turn_requests import (
+from gossamer.mesh.control.requests.table_requests import BatchDelete, BatchPut, BatchWithTrash, Target, WriteBatch
+from gossamer.mesh.control.requests.turn_requests import (
     TURN_LOST,
     BatchEdit,
     BatchRevert,

@@ -11,7 +11,7 @@ from typing import Any
 from gossamer.crdt.typed.plain import plain
 from gossamer.mesh.base.errors import AnswerLost
 from gossamer.mesh.control.client.connection import Connection
-from gossamer.mesh.control.mesh_requests import from_plain
+from gossamer.mesh.control.requests.mesh_requests import from_plain
 from gossamer.mesh.control.session import Lost
 from gossamer.mesh.extensions.agents.caller import RETRIES, Answers
 from gossamer.mesh.extensions.agents.control import Call, CallStream, Turn

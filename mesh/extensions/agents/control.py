@@ -11,8 +11,8 @@ from typing import Any, Literal
 import msgspec
 
 from gossamer.mesh.base.dangers import Danger
-from gossamer.mesh.control.async_client import AsyncClient
 from gossamer.mesh.control.errors import ControlError
+from gossamer.mesh.control.machine.async_client import AsyncClient
 from gossamer.mesh.core.control_request import (
     ControlQuery,
     ControlRequest,

@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine, Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from gossamer.mesh.base.durations import CALL_S, to_seconds
-from gossamer.mesh.control.extension import ClientsExtension
+from gossamer.mesh.control.server.extension import ClientsExtension
 from gossamer.mesh.core.extension import Context, Extension
 from gossamer.mesh.core.handler_ends import serve_call_ends
 from gossamer.mesh.extensions.agents.metrics import AgentMetrics

@@ -18,8 +18,8 @@ from gossamer.mesh.base.setting_names import VARIABLE_PREFIX
 from gossamer.mesh.cli.commands.identity import new_secret
 from gossamer.mesh.cli.input.options import GRACE_S
 from gossamer.mesh.cli.process.stopping import stop_timeout_s
-from gossamer.mesh.control.async_client import AsyncClient
 from gossamer.mesh.control.errors import NoNode, Unanswered
+from gossamer.mesh.control.machine.async_client import AsyncClient
 from gossamer.transport.system.private_files import create_private
 from gossamer.transport.system.processes import ChildProcess
 from gossamer.transport.tasks import start_later

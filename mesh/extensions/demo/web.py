@@ -11,8 +11,8 @@ from typing import Any
 
 from gossamer.mesh.cli.output.printer import Output
 from gossamer.mesh.cli.process.stopping import handle_signals
-from gossamer.mesh.control.async_client import AsyncClient
 from gossamer.mesh.control.errors import ControlError, NoNode
+from gossamer.mesh.control.machine.async_client import AsyncClient
 from gossamer.mesh.extensions.demo import newsroom as demo_newsroom
 from gossamer.mesh.extensions.demo.nodes import Cluster, NodeProcess
 from gossamer.mesh.extensions.observe.cli.page import WebOptions, describe, open_page

@@ -15,7 +15,7 @@ from distributed import Client, Security, SpecCluster
 
 from gossamer.mesh.base.escaping import escape
 from gossamer.mesh.base.version import own_version
-from gossamer.mesh.control.secret_watch import CHANGED, SecretWatch
+from gossamer.mesh.control.machine.secret_watch import CHANGED, SecretWatch
 from gossamer.mesh.integrations.dask import internals, settings, sources
 from gossamer.mesh.integrations.dask.acquittal import Acquittal
 from gossamer.mesh.integrations.dask.certificate import new_credentials

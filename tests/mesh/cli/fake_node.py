@@ -13,9 +13,9 @@ from typing import Any
 from gossamer import Member
 from gossamer.crdt import Document
 from gossamer.mesh.base.errors import HandlerFailed, UnknownMember
-from gossamer.mesh.control.extension import ClientsExtension
-from gossamer.mesh.control.node_requests import Process
-from gossamer.mesh.control.server import ControlServer
+from gossamer.mesh.control.server.extension import ClientsExtension
+from gossamer.mesh.control.server.process import Process
+from gossamer.mesh.control.server.socket_server import ControlServer
 from gossamer.mesh.core.extension import Reports
 from gossamer.mesh.core.metrics import Metrics
 from gossamer.mesh.extensions.agents.extension import AgentsExtension

@@ -278,7 +278,9 @@ def loaded_by(code: str) -> set[str]:
 
 
 def test_the_client_of_local_commands_is_light() -> None:
-    assert not {"asyncio", "msgspec", "nacl", "cryptography"} & loaded_by("import gossamer.mesh.control.connection")
+    assert not {"asyncio", "msgspec", "nacl", "cryptography"} & loaded_by(
+        "import gossamer.mesh.control.machine.connection"
+    )
 
 
 @pytest.mark.posix

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from gossamer.mesh.control.data_directories import announce
+from gossamer.mesh.control.machine.data_directories import announce
 from tests.mesh.cli.test_commands import gossamer
 from tests.mesh.cli.test_exports import folder, serving
 

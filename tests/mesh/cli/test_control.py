@@ -17,14 +17,14 @@ from hypothesis import strategies as st
 
 from gossamer.mesh.base.version import own_version
 from gossamer.mesh.cli.output.member_names import MemberNames
-from gossamer.mesh.control import requests
-from gossamer.mesh.control.async_client import AsyncClient
-from gossamer.mesh.control.connection import Client
-from gossamer.mesh.control.data_directories import SOCKET, socket_of
 from gossamer.mesh.control.errors import ControlError, NoNode, Refused, UnknownRequest
-from gossamer.mesh.control.server import ENVELOPE_BYTES
+from gossamer.mesh.control.machine.async_client import AsyncClient
+from gossamer.mesh.control.machine.connection import Client
+from gossamer.mesh.control.machine.data_directories import SOCKET, socket_of
+from gossamer.mesh.control.machine.socket_session import HELLO, LENGTH, REQUEST_BYTES_MAX, frame
+from gossamer.mesh.control.server import dispatch
+from gossamer.mesh.control.server.socket_server import ENVELOPE_BYTES
 from gossamer.mesh.control.session import Kind, pack, unpack
-from gossamer.mesh.control.socket_session import HELLO, LENGTH, REQUEST_BYTES_MAX, frame
 from gossamer.transport.identity import NodeId, Origin
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.fake_node import EXTENSIONS, ME, OTHER, FakeNode, eventually, served
@@ -255,7 +255,7 @@ async def test_requests_out_of_bounds_are_refused_and_the_conversation_goes_on(t
 async def test_a_request_that_the_node_does_not_know_names_both_versions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(requests, "own_version", lambda: "7")
+    monkeypatch.setattr(dispatch, "own_version", lambda: "7")
     async with served(tmp_path):
         for asking in (ask(tmp_path, "later"), anext(AsyncClient(tmp_path).stream("later"))):
             with pytest.raises(UnknownRequest, match=r"\(gossamer 7\).*'later'") as refused:
@@ -278,7 +278,7 @@ async def test_a_giant_is_refused_before_it_is_read(tmp_path: Path) -> None:
 
 @pytest.mark.posix
 async def test_beyond_the_bound_a_client_is_told_to_come_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("gossamer.mesh.control.server.CLIENTS_MAX", 2)
+    monkeypatch.setattr("gossamer.mesh.control.server.socket_server.CLIENTS_MAX", 2)
     async with served(tmp_path):
         held = [await asyncio.open_unix_connection(tmp_path / SOCKET) for _ in range(2)]
         with pytest.raises(Refused, match="already running"):
@@ -313,7 +313,7 @@ async def test_a_giant_that_is_still_being_sent_hears_why(tmp_path: Path) -> Non
 @given(raw=st.binary(max_size=64))
 def test_any_bytes_are_a_request_or_one_typed_error(raw: bytes) -> None:
     try:
-        requests.decode(raw, sum((each.control for each in EXTENSIONS), ()))
+        dispatch.decode(raw, sum((each.control for each in EXTENSIONS), ()))
     except ValueError:
         return
 

@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from gossamer.mesh.control.async_client import AsyncClient
-from gossamer.mesh.control.connection import Client
-from gossamer.mesh.control.data_directories import SOCKET
 from gossamer.mesh.control.errors import ConnectionLost
+from gossamer.mesh.control.machine.async_client import AsyncClient
+from gossamer.mesh.control.machine.connection import Client
+from gossamer.mesh.control.machine.data_directories import SOCKET
+from gossamer.mesh.control.machine.socket_session import HELLO, frame
 from gossamer.mesh.control.session import Kind, pack
-from gossamer.mesh.control.socket_session import HELLO, frame
 from gossamer.mesh.protocol.record import RELEASE
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.fake_node import FakeNode, served

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from gossamer import Node
-from gossamer.mesh.control.data_directories import SOCKET
-from gossamer.mesh.control.server import ControlServer
-from gossamer.mesh.control.socket_session import HELLO, frame
+from gossamer.mesh.control.machine.data_directories import SOCKET
+from gossamer.mesh.control.machine.socket_session import HELLO, frame
+from gossamer.mesh.control.server.socket_server import ControlServer
 
 
 @pytest.mark.posix

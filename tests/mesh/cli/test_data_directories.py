@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossamer.mesh.cli.__main__ import run
-from gossamer.mesh.control import data_directories
+from gossamer.mesh.control.machine import data_directories
 
 names = st.text(min_size=1, max_size=12)
 

@@ -17,8 +17,8 @@ import pytest
 from gossamer import Node, NodeConfig, StateConfig, create_backup, restore_backup
 from gossamer.crdt import Document, InvalidValue, Restored
 from gossamer.mesh.cli.__main__ import run
-from gossamer.mesh.control.export_requests import ImportFile
-from gossamer.mesh.control.server import ControlServer
+from gossamer.mesh.control.requests.export_requests import ImportFile
+from gossamer.mesh.control.server.socket_server import ControlServer
 from gossamer.mesh.trust.statements import Privacy
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.test_commands import ROOT, gossamer
@@ -71,7 +71,7 @@ async def serving(**options: Any) -> AsyncIterator[Node]:
 
 
 async def test_an_import_reports_what_it_changes(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("gossamer.mesh.control.export_requests.TURN_S", 0)  # it pauses after each step
+    monkeypatch.setattr("gossamer.mesh.control.requests.export_requests.TURN_S", 0)  # it pauses after each step
     async with serving() as node:
         node.register("junk").set(1)
         for words, printed in (
@@ -108,7 +108,7 @@ async def test_a_large_space_is_imported_and_exported(capsys: Capture) -> None:
 async def test_an_import_that_is_ended_midway_leaves_the_old_or_the_new_contents(
     victim: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("gossamer.mesh.control.export_requests.TURN_S", 0)  # it pauses after each step
+    monkeypatch.setattr("gossamer.mesh.control.requests.export_requests.TURN_S", 0)  # it pauses after each step
     old, new = ({f"{word} {number}": number for number in range(40)} for word in ("old", "new"))
     text = export_of_main(Document.from_value(new, actor="a"))
 
@@ -137,7 +137,7 @@ async def test_an_import_that_is_ended_midway_leaves_the_old_or_the_new_contents
             await node.store("any").update({})
             create_backup(tmp_path / "killed", "data")
         else:
-            monkeypatch.setattr("gossamer.mesh.control.export_requests._take_turn", fail)
+            monkeypatch.setattr("gossamer.mesh.control.requests.export_requests._take_turn", fail)
         await asyncio.gather(command, return_exceptions=True)
     if victim == "node":
         restore_backup(tmp_path / "killed", "left")
@@ -313,8 +313,8 @@ async def test_an_import_names_the_nested_entries_that_it_deletes(capsys: Captur
 
 
 async def test_a_terminal_gets_the_progress_of_each_stage(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("gossamer.mesh.control.export_requests.TURN_S", 0)  # it reports after each step
-    monkeypatch.setattr("gossamer.mesh.control.imports.REPORT_INTERVAL_S", 0)
+    monkeypatch.setattr("gossamer.mesh.control.requests.export_requests.TURN_S", 0)  # it reports after each step
+    monkeypatch.setattr("gossamer.mesh.control.requests.imports.REPORT_INTERVAL_S", 0)
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)
     save(text := export_of_main(Document.from_value({"rows": {"a": 1, "b": 2}}, actor="a")))
     async with serving():

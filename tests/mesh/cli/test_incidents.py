@@ -17,26 +17,27 @@ from gossamer import Agent, Fatal, MemoryBroker, MeshError, TaskContext
 from gossamer.mesh.base.error_values import to_value
 from gossamer.mesh.cli.__main__ import run
 from gossamer.mesh.cli.input.own_client import answer_through
-from gossamer.mesh.control import connection, requests
 from gossamer.mesh.control.errors import Refused
-from gossamer.mesh.control.responder import authorized
+from gossamer.mesh.control.machine import connection
+from gossamer.mesh.control.server import dispatch
+from gossamer.mesh.control.server.responder import authorized
 from gossamer.mesh.control.session import pack, unpack
 from gossamer.mesh.core.control_request import NotSo
 from gossamer.mesh.core.extension import Extension
 from gossamer.mesh.extensions.observe.web.extension import WebExtension
 from gossamer.sim import SimNode, World
+from tests.mesh.control.test_client import connect
 from tests.mesh.extensions.backup.restored.shop import Shop
 from tests.mesh.extensions.backup.restored.test_cases import lose_all
 from tests.mesh.extensions.namespaces.test_private import HR, Team
 from tests.mesh.extensions.observe.metrics.samples import Scrape
 from tests.mesh.extensions.tasks.support import start
 from tests.mesh.integrations.brokers.test_routes import bridge, shop
-from tests.mesh.test_client import connect
 
 
 def ask(world: World, member: SimNode, do: str, caller: str = "", wait: float = 0, **fields: Any) -> Any:
     async def answer() -> Any:
-        request = requests.decode(pack({"do": do, **fields}), Extension.control_of(member.node))
+        request = dispatch.decode(pack({"do": do, **fields}), Extension.control_of(member.node))
         async with authorized(WebExtension.of(member.node).context, request, caller or member.node.id):
             return unpack(pack(await request.answer(member.node)))
 

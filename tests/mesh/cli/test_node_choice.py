@@ -6,7 +6,7 @@ from itertools import permutations
 
 import pytest
 
-from gossamer.mesh.control import connection
+from gossamer.mesh.control.machine import connection
 
 
 @pytest.mark.parametrize("roles", [*permutations(["reader", "writer", "admin"], 2)])

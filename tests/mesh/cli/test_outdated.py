@@ -13,9 +13,9 @@ import pytest
 
 from gossamer import Client, MeshUnreachable, Node
 from gossamer.mesh.cli.__main__ import run
-from gossamer.mesh.control.async_client import AsyncClient
-from gossamer.mesh.control.data_directories import SOCKET, announce
 from gossamer.mesh.control.errors import OutdatedNode
+from gossamer.mesh.control.machine.async_client import AsyncClient
+from gossamer.mesh.control.machine.data_directories import SOCKET, announce
 from gossamer.mesh.control.session import Kind
 from tests.mesh.cli.fake_node import served
 

@@ -18,9 +18,9 @@ import pytest
 from gossamer import Node
 from gossamer.mesh.cli.process.joiner import Joiner
 from gossamer.mesh.cli.process.up import read_secret
-from gossamer.mesh.control.connection import Client
 from gossamer.mesh.control.errors import ControlError
-from gossamer.mesh.control.pairing_requests import EXCHANGES_MAX, Pair
+from gossamer.mesh.control.machine.connection import Client
+from gossamer.mesh.control.requests.pairing_requests import EXCHANGES_MAX, Pair
 from gossamer.mesh.core.control_request import NotSo
 from gossamer.mesh.core.node import system_env
 from gossamer.transport.base import SECOND, Conduit

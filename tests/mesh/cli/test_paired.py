@@ -15,7 +15,7 @@ import pytest
 
 from gossamer import Agent, Node, TaskContext
 from gossamer.mesh.cli.process.joiner import Joiner
-from gossamer.mesh.control.pairing_requests import Pair
+from gossamer.mesh.control.requests.pairing_requests import Pair
 from gossamer.mesh.core.node import system_env
 from gossamer.mesh.core.stored_members import has_data
 from gossamer.sim import World

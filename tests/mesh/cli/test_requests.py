@@ -8,13 +8,13 @@ import pytest
 
 from gossamer import Agent, AnswerLost, Node, TaskContext
 from gossamer.mesh.cli.input.own_client import answer_through, items_through
-from gossamer.mesh.control.requests import CORE, requests_in
+from gossamer.mesh.control.server.dispatch import CORE, requests_in
 from gossamer.mesh.control.session import Channel, Lost
 from gossamer.mesh.core.control_request import ControlRequest
 from gossamer.mesh.core.extension import Extension
 from gossamer.sim import World
+from tests.mesh.control.test_client import connect
 from tests.mesh.extensions.tasks.support import start
-from tests.mesh.test_client import connect
 
 # By what a client needs. A star marks those that may be repeated. A new request must be entered here.
 ALLOWED = {

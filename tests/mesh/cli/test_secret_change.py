@@ -13,11 +13,11 @@ import pytest
 
 from gossamer import Closed, Node
 from gossamer.mesh.base.waits import wait_until
-from gossamer.mesh.control import secret_watch
-from gossamer.mesh.control.data_directories import data_directory
-from gossamer.mesh.control.machine_node import record_machine_node
-from gossamer.mesh.control.paired_mesh import paired_mesh
-from gossamer.mesh.control.remembered import PAIRED_SECRET, remember, remember_pairing
+from gossamer.mesh.control.machine import secret_watch
+from gossamer.mesh.control.machine.data_directories import data_directory
+from gossamer.mesh.control.machine.machine_node import record_machine_node
+from gossamer.mesh.control.machine.paired_mesh import paired_mesh
+from gossamer.mesh.control.machine.remembered import PAIRED_SECRET, remember, remember_pairing
 from gossamer.transport.mesh_keys import admission
 from tests.lan.lan import NEVER_S, free_ports
 from tests.mesh.cli.test_pair import member

@@ -16,8 +16,8 @@ import pytest
 
 from gossamer import Client
 from gossamer.crdt.table_files.formulas import unprotected
-from gossamer.mesh.control import connection
-from gossamer.mesh.control.socket_session import SocketSession
+from gossamer.mesh.control.machine import connection
+from gossamer.mesh.control.machine.socket_session import SocketSession
 from tests.mesh.cli.nodes import Nodes
 from tests.mesh.cli.test_commands import gossamer
 from tests.mesh.cli.test_exports import serving

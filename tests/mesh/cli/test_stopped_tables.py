@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from gossamer import ControlSocket, Node, create_backup, restore_backup
-from gossamer.mesh.control.connection import is_running
+from gossamer.mesh.control.machine.connection import is_running
 from tests.crdt.test_item_defaults import EMPTIED, Line, OldLine, OldOrder, Order
 from tests.mesh.cli.test_commands import gossamer
 from tests.mesh.cli.test_exports import LOCAL

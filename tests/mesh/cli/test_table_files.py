@@ -25,11 +25,11 @@ from gossamer.crdt import Counter, InvalidValue, Text
 from gossamer.crdt.table_files.decoding import HEAD_CHARS
 from gossamer.crdt.tables.model import model_of
 from gossamer.crdt.tables.outline import outline_of
-from gossamer.mesh.control import data_directories
-from gossamer.mesh.control.connection import Client
 from gossamer.mesh.control.errors import NoNode, Refused
+from gossamer.mesh.control.machine import data_directories
+from gossamer.mesh.control.machine.connection import Client
+from gossamer.mesh.control.requests.table_file_requests import _Import
 from gossamer.mesh.control.session import PART_BYTES
-from gossamer.mesh.control.table_file_requests import _Import
 from gossamer.mesh.state.disk.sqlite import SqliteStorage
 from tests import inside
 from tests.lan.lan import NEVER_S
@@ -61,7 +61,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     monkeypatch.setenv("GOSSAMER_DATA", "data")
     monkeypatch.setattr(sys, "path", [*sys.path])
-    monkeypatch.setattr("gossamer.mesh.control.table_file_requests.TURN_S", 0)
+    monkeypatch.setattr("gossamer.mesh.control.requests.table_file_requests.TURN_S", 0)
     Path("data").mkdir()
 
 
@@ -355,7 +355,7 @@ async def test_an_upload_that_breaks_off_writes_nothing() -> None:
 
 
 async def test_a_table_may_exceed_the_backlog_and_the_window(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("gossamer.mesh.control.table_file_requests.TURN_S", 0.01)
+    monkeypatch.setattr("gossamer.mesh.control.requests.table_file_requests.TURN_S", 0.01)
     async with serving(config=SMALL_BACKLOG):
         assert await load(b"item,unit_price\n" + (b"x" * 10_000 + b",1\n") * 400) == 0
         capsys.readouterr()
@@ -379,7 +379,7 @@ async def test_a_bad_last_row_writes_none_of_the_rows_that_were_sent(
 
 
 async def test_an_import_beyond_the_spool_writes_nothing(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("gossamer.mesh.control.table_file_requests.SPOOL_BYTES_MAX", 10)
+    monkeypatch.setattr("gossamer.mesh.control.requests.table_file_requests.SPOOL_BYTES_MAX", 10)
     async with serving() as node:
         assert await load(SAVED, "--id", "no") == 1
         assert "nothing was written. Split the file" in capsys.readouterr().err

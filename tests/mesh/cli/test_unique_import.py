@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from gossamer import Client
-from gossamer.mesh.control.table_file_requests import _Import
+from gossamer.mesh.control.requests.table_file_requests import _Import
 from tests.mesh.cli.test_commands import gossamer
 from tests.mesh.cli.test_exports import LOCAL, serving
 from tests.mesh.cli.test_table_files import Capture, folder  # noqa: F401 - a fixture

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from gossamer import Message, NodeId
-from gossamer.mesh.control.message_requests import Tap
+from gossamer.mesh.control.requests.message_requests import Tap
 from gossamer.mesh.messaging.content.metadata import Context, Envelope, read_about
 from gossamer.sim import World
 

@@ -13,8 +13,8 @@ import pytest
 from gossamer import Client, ControlSocket, Node
 from gossamer.crdt import Document
 from gossamer.crdt.tables.index_models import MODELS_MAX
-from gossamer.mesh.control.connection import Client as Control
 from gossamer.mesh.control.errors import ControlError
+from gossamer.mesh.control.machine.connection import Client as Control
 from gossamer.mesh.core.compaction import CompactionExtension
 from gossamer.mesh.trust.admin_key import AdminKey
 from gossamer.mesh.trust.statements import Privacy

@@ -12,13 +12,13 @@ import msgspec
 
 from gossamer.crdt.tables.trash import enable_trash
 from gossamer.mesh.base.error_values import EXPECTED, from_value, to_value
-from gossamer.mesh.control import requests
 from gossamer.mesh.control.client.background import Background
 from gossamer.mesh.control.client.connection import Connection, encoded
 from gossamer.mesh.control.client.table import ClientTable, TableMemory
+from gossamer.mesh.control.server import dispatch
 from gossamer.mesh.control.session import pack, unpack
-from gossamer.mesh.control.turn_lock import TurnLock
-from gossamer.mesh.control.turns import Turns
+from gossamer.mesh.control.turns.space_turns import Turns
+from gossamer.mesh.control.turns.turn_lock import TurnLock
 from gossamer.mesh.core.blocking import Blocking
 
 MEMBERS = WeakValueDictionary()  # by the id of their document
@@ -97,7 +97,7 @@ class DocumentMember:
             sent = msgspec.structs.replace(request, table=msgspec.structs.replace(request.table, after=None))
         else:
             sent = msgspec.structs.replace(request, after=None)
-        return requests.decode(encoded(sent), ())
+        return dispatch.decode(encoded(sent), ())
 
     async def ask(self, request):
         with errors_as_sent():

@@ -92,7 +92,7 @@ async def write(app, name, rng, ledger):
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_no_write_is_lost_or_doubled_and_none_raises_whenever_the_node_ends(seed, monkeypatch):
-    monkeypatch.setattr("gossamer.mesh.control.table_requests.EXPIRED_IN_ONE_TURN", 2)
+    monkeypatch.setattr("gossamer.mesh.control.requests.table_requests.EXPIRED_IN_ONE_TURN", 2)
     rng = Random(seed)
     with World(seed=seed) as world:
         app = App(world, monkeypatch)

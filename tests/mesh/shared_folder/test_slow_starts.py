@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from gossamer import Client, MeshUnreachable, Node
-from gossamer.mesh.control import connection, data_directories
+from gossamer.mesh.control.machine import connection, data_directories
 
 HOST = """
 import sys

@@ -17,8 +17,8 @@ from random import Random
 import pytest
 
 from gossamer import Client, MeshUnreachable, Node, SpaceReadOnly
-from gossamer.mesh.control.connection import Client as Control
 from gossamer.mesh.control.errors import ControlError
+from gossamer.mesh.control.machine.connection import Client as Control
 from tests.lan.lan import eventually, free_ports
 from tests.lan.test_kills import small_disk  # noqa: F401 - a fixture
 from tests.mesh.shared_folder.ledger_app import SECRET, Entry, open_client

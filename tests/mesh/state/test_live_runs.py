@@ -13,10 +13,10 @@ from gossamer.sim import World
 from gossamer.transport.base import SECOND
 from tests import inside
 from tests.mesh.cli.fake_node import eventually
+from tests.mesh.control.test_client import connect
+from tests.mesh.control.test_client_sql import STOCK, follow
+from tests.mesh.control.test_client_tables import Product, Shop
 from tests.mesh.state.test_sql import ENDLESS, lone_node
-from tests.mesh.test_client import connect
-from tests.mesh.test_client_sql import STOCK, follow
-from tests.mesh.test_client_tables import Product, Shop
 
 
 @pytest.fixture

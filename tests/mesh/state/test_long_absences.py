@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from gossamer import NotConfirmed
-from gossamer.mesh.control.node_requests import Explain, Members, Status
+from gossamer.mesh.control.requests.node_requests import Explain, Members, Status
 from gossamer.mesh.core.diagnosis import diagnose
 from gossamer.mesh.protocol import record, roster
 from gossamer.mesh.protocol.effects import Received

@@ -9,7 +9,7 @@ import pytest
 
 from gossamer import ControlSocket, Node, SpaceNotReady, StorageFault, create_backup, verify_backup
 from gossamer.crdt.engine.paging import blocks_in
-from gossamer.mesh.control.node_requests import diagnosis
+from gossamer.mesh.control.requests.node_requests import diagnosis
 from gossamer.mesh.core import scrub
 from gossamer.mesh.core.scrub import ScrubExtension
 from gossamer.mesh.core.serving import Serving

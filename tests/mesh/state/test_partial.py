@@ -16,7 +16,7 @@ import pytest
 from gossamer import Closed, Node, NotConfirmed, NotHandedOver, SpaceDropped, SpaceNotReady
 from gossamer.mesh.base.messages import Digest, Listen, Probe, ProbeAck, Shuffle
 from gossamer.mesh.base.wire import decode
-from gossamer.mesh.control.state_requests import Get
+from gossamer.mesh.control.requests.state_requests import Get
 from gossamer.mesh.core.config import NodeConfig
 from gossamer.mesh.core.holders_extension import HoldersExtension
 from gossamer.mesh.extensions.observe.web.control import Spaces

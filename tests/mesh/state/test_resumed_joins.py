@@ -15,7 +15,7 @@ from gossamer.crdt.engine.paging import blocks_in
 from gossamer.mesh.base.messages import CHUNK_BYTES_MAX, OPEN_OFFERS_MAX, BlockData, BlockRequest, SnapshotOffer
 from gossamer.mesh.base.wire import encode
 from gossamer.mesh.cli.commands.nodes import _progress_of
-from gossamer.mesh.control.export_requests import ExportSpace
+from gossamer.mesh.control.requests.export_requests import ExportSpace
 from gossamer.mesh.core import snapshot_offers
 from gossamer.mesh.core.control_request import NotSo
 from gossamer.mesh.extensions.observe.web.control import Spaces

@@ -11,8 +11,8 @@ from gossamer import Client, ControlSocket, InvalidValue, Node, RecordChange
 from gossamer.sim import World, converged
 from tests.crdt.test_table_trash import Issue, edit, issue
 from tests.mesh.cli.test_commands import gossamer
+from tests.mesh.control.test_client_tables import Product
 from tests.mesh.state.test_large_tables import CONFIG, SEEDS, Sale, require_queries, some_sales, state_of
-from tests.mesh.test_client_tables import Product
 
 IDS = list(some_sales(range(5)))
 TEA = Product("tea", 3)

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from gossamer import AccessDenied, NotConfirmed
-from gossamer.mesh.control.trust_requests import Cut, Statements
+from gossamer.mesh.control.requests.trust_requests import Cut, Statements
 from gossamer.mesh.core.control_request import NotSo
 from gossamer.mesh.trust import cutoff
 from gossamer.mesh.trust.statements import Grant, Privacy, Withdrawal

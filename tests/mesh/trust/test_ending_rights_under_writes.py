@@ -12,9 +12,9 @@ import pytest
 
 from gossamer import AccessDenied, NotConfirmed, WritesUndone
 from gossamer.mesh.cli.commands.admin import Revoker
-from gossamer.mesh.control.log_positions import POSITIONS
-from gossamer.mesh.control.node_requests import Process
-from gossamer.mesh.control.trust_requests import Cut, Publish
+from gossamer.mesh.control.requests.trust_requests import Cut, Publish
+from gossamer.mesh.control.server.log_positions import POSITIONS
+from gossamer.mesh.control.server.process import Process
 from gossamer.mesh.core.control_request import NotSo
 from gossamer.mesh.state.base.rights import WriteRights
 from gossamer.mesh.trust.admin_key import AdminKey

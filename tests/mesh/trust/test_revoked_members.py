@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterator
 import pytest
 
 from gossamer import AccessDenied, Agent, ConsensusRefused, NoQuorum, NotAdmitted, TaskContext
-from gossamer.mesh.control.node_requests import Members
+from gossamer.mesh.control.requests.node_requests import Members
 from gossamer.mesh.core.diagnosis import diagnose
 from gossamer.mesh.extensions.audit.extension import AuditExtension
 from gossamer.mesh.extensions.consensus.voter_requests import VotersStatus

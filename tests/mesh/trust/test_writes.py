@@ -12,7 +12,7 @@ from gossamer import AccessDenied, Dropped, WritesLost, WritesRefused, WritesUnd
 from gossamer.bench.rights import measure
 from gossamer.crdt import Document
 from gossamer.crdt.engine.dropped import detach
-from gossamer.mesh.control.trust_requests import Cut
+from gossamer.mesh.control.requests.trust_requests import Cut
 from gossamer.mesh.core.control_request import NotSo
 from gossamer.mesh.state.base.rights import UNLIMITED, WriteRights
 from gossamer.mesh.trust import cutoff

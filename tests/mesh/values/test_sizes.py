@@ -20,8 +20,8 @@ from gossamer.mesh.messaging.content.body import encode_body
 from gossamer.mesh.state.store import encode_record
 from gossamer.sim import World
 from tests.crdt.test_table_sizes import aliased, little_memory
+from tests.mesh.control.test_client import connect
 from tests.mesh.extensions.tasks.support import start
-from tests.mesh.test_client import connect
 
 
 @dataclass

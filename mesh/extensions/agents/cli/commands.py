@@ -109,7 +109,7 @@ def run(file: Path, is_reloaded: bool, pushed_folder: str | None, is_checked: bo
 
 def _folder_of_paired_crew(folder: Path | None, given: dict[str, Any]) -> Path:
     """Return the parent of the crew's data directories. Rejects options that would fail each node at each restart."""
-    from gossamer.mesh.control.paired_mesh import paired_mesh
+    from gossamer.mesh.control.machine.paired_mesh import paired_mesh
 
     if given["secret_file"] or given["invite"] or given["is_open"]:
         raise click.UsageError("--paired cannot be combined with --secret-file, --invite or --open")

@@ -21,9 +21,9 @@ from gossamer.mesh.cli.output.printer import complain
 from gossamer.mesh.cli.output.values import show_lines
 from gossamer.mesh.cli.process.service import report_ready, report_stopping
 from gossamer.mesh.cli.process.stopping import handle_signals, stop_timeout_s
-from gossamer.mesh.control.connection import is_running
-from gossamer.mesh.control.data_directories import folder_name, state_folder
 from gossamer.mesh.control.errors import Misused, SecretChanged
+from gossamer.mesh.control.machine.connection import is_running
+from gossamer.mesh.control.machine.data_directories import folder_name, state_folder
 from gossamer.mesh.extensions.agents.cli import crew_data
 from gossamer.mesh.extensions.agents.cli.crew_file import Crew, Role, node_names, read_crew
 from gossamer.mesh.extensions.agents.cli.crew_settings import AGENT_VARIABLE, NODE_VARIABLE, AgentSettings, NodeSettings

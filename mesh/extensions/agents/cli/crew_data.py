@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from gossamer.mesh.cli.output.printer import complain
-from gossamer.mesh.control.connection import is_running
-from gossamer.mesh.control.data_directories import SOCKET, folder_name
+from gossamer.mesh.control.machine.connection import is_running
+from gossamer.mesh.control.machine.data_directories import SOCKET, folder_name
 from gossamer.transport.keyfile import KEY_FILE
 from gossamer.transport.system.files import remove
 from gossamer.transport.system.paths import make_link

@@ -13,9 +13,9 @@ from gossamer.mesh.cli.output.printer import EventLines, complain
 from gossamer.mesh.cli.process import up
 from gossamer.mesh.cli.process.plugin import Plugin
 from gossamer.mesh.cli.process.up_options import UpOptions
-from gossamer.mesh.control.connection import Client
-from gossamer.mesh.control.data_directories import folder_name
 from gossamer.mesh.control.errors import ControlError
+from gossamer.mesh.control.machine.connection import Client
+from gossamer.mesh.control.machine.data_directories import folder_name
 from gossamer.mesh.extensions.agents.cli.crew_settings import NodeSettings
 from gossamer.mesh.extensions.agents.extension import AgentsExtension
 from gossamer.mesh.node import Node

@@ -61,7 +61,7 @@ def _lines(blocks: Iterable[str]) -> Iterator[str]:
 
 
 def _from_node(data: Path | None, mesh: str | None) -> Iterator[bytes]:
-    from gossamer.mesh.control.data_directories import stopped_directory
+    from gossamer.mesh.control.machine.data_directories import stopped_directory
     from gossamer.transport.address import read_join
 
     with suppress(ValueError):  # ``client_of`` reports it

@@ -14,7 +14,7 @@ from gossamer.mesh.cli.input.options import PathName, client_of, command, node_o
 from gossamer.mesh.cli.output.printer import Output
 
 if TYPE_CHECKING:
-    from gossamer.mesh.control.connection import Client
+    from gossamer.mesh.control.machine.connection import Client
 
 PUT_WAIT_S = 86_400.0  # timeout for a file of any size
 DELETE_WAIT_S = 60.0  # a node that has just started waits for the mesh, and a member may be slow

@@ -20,7 +20,7 @@ from gossamer.mesh.cli.output.progress import ProgressLine
 from gossamer.mesh.control.errors import ControlError, Misused, Refused, Unanswered
 
 if TYPE_CHECKING:
-    from gossamer.mesh.control.connection import Client
+    from gossamer.mesh.control.machine.connection import Client
     from gossamer.mesh.extensions.folders.source import Scan
 
 WAIT_S = 120.0  # a node that has just started waits for the mesh, and a member may be slow
@@ -71,7 +71,7 @@ def push(
     """
     from msgspec.structs import astuple
 
-    from gossamer.mesh.control.data_directories import state_folder
+    from gossamer.mesh.control.machine.data_directories import state_folder
     from gossamer.mesh.extensions.folders.scan_cache import ScanCache
     from gossamer.mesh.extensions.folders.source import scan
 

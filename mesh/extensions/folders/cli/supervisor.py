@@ -23,8 +23,8 @@ from gossamer.mesh.cli.process.check import check
 from gossamer.mesh.cli.process.stopping import LINGER_S
 from gossamer.mesh.cli.process.up import secret_file_of, with_invitation
 from gossamer.mesh.cli.process.up_options import UpOptions, as_paired_member, candidates, in_machine_mesh, with_pairing
-from gossamer.mesh.control.connection import is_running
 from gossamer.mesh.control.errors import ControlError, Misused, SecretChanged
+from gossamer.mesh.control.machine.connection import is_running
 from gossamer.mesh.core.stored_members import is_invited
 from gossamer.mesh.extensions.agents.cli.reload import Supervisor
 from gossamer.mesh.extensions.folders.cli.commands import check_folder_name

@@ -15,8 +15,8 @@ from gossamer.mesh.cli.output.logs import json_streams
 from gossamer.mesh.cli.output.printer import Output
 from gossamer.mesh.cli.process.service import report_ready, report_stopping
 from gossamer.mesh.cli.process.stopping import handle_signals
-from gossamer.mesh.control.connection import Client, connect, running
 from gossamer.mesh.control.errors import NoNode, UnknownRequest
+from gossamer.mesh.control.machine.connection import Client, connect, running
 from gossamer.mesh.extensions.http.cli.options import ServerOptions, listening, read_access
 from gossamer.mesh.extensions.observe.web.own_token import OwnToken
 from gossamer.transport.system.console import reaches_only_terminal

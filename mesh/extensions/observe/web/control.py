@@ -11,8 +11,9 @@ import msgspec
 
 from gossamer.mesh.base.excerpts import PREVIEW_CHARS, excerpt
 from gossamer.mesh.base.extensions import entry_points, load
-from gossamer.mesh.control.node_requests import Explain, Members, Process, Status
-from gossamer.mesh.control.state_requests import Key, SpaceQuery
+from gossamer.mesh.control.requests.node_requests import Explain, Members, Status
+from gossamer.mesh.control.requests.state_requests import Key, SpaceQuery
+from gossamer.mesh.control.server.process import Process
 from gossamer.mesh.core.control_request import ControlQuery, ControlRequest, Limit, NotSo
 from gossamer.mesh.core.diagnosis import diagnose
 from gossamer.mesh.core.extension import UNREACHED

@@ -9,7 +9,7 @@ from pathlib import Path
 from msgspec import Struct
 
 from gossamer.mesh.base.loggers import escaping_logger
-from gossamer.mesh.control.remembered import write_private
+from gossamer.mesh.control.machine.remembered import write_private
 from gossamer.transport.system.private_files import drop_group_access, find_exposure
 from gossamer.transport.system_env import SystemEnv
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from aiohttp import web
 
 from gossamer.mesh.control import errors
-from gossamer.mesh.control.socket_session import REQUEST_BYTES_MAX
+from gossamer.mesh.control.machine.socket_session import REQUEST_BYTES_MAX
 from gossamer.mesh.extensions.http.access import Access, Audience
 from gossamer.mesh.extensions.http.admission import Refused
 from gossamer.mesh.extensions.http.server import serving_app

@@ -11,7 +11,7 @@ import msgspec
 
 from gossamer.mesh.base.errors import MeshError
 from gossamer.mesh.base.waits import wait_for_event
-from gossamer.mesh.control.extension import ClientsExtension
+from gossamer.mesh.control.server.extension import ClientsExtension
 from gossamer.mesh.core.extension import Context
 from gossamer.mesh.core.member_health import health
 from gossamer.mesh.extensions.observe.web.topology import REPORTED_MAX, Report, picture

@@ -27,9 +27,9 @@ from gossamer.crdt.tables.searches import Found, Search
 from gossamer.crdt.tables.sql_tables import TableModel, columns_of, stored_tables
 from gossamer.crdt.types.map import MapStore
 from gossamer.mesh.base.excerpts import MORE, excerpt
+from gossamer.mesh.control.requests.sql_requests import SqlQuery
+from gossamer.mesh.control.requests.state_requests import Key, SpaceQuery
 from gossamer.mesh.control.sql_answer import SqlAnswer
-from gossamer.mesh.control.sql_requests import SqlQuery
-from gossamer.mesh.control.state_requests import Key, SpaceQuery
 from gossamer.mesh.core.control_request import Limit, NotSo
 from gossamer.mesh.core.node import CoreNode
 from gossamer.mesh.extensions.observe.web.control import existing_space

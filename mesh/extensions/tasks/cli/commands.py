@@ -132,7 +132,7 @@ def _command_many(
 
 
 def _ask(client: Any, do: str, /, **fields: Any) -> Any:
-    from gossamer.mesh.control.connection import TASK_WAIT_S
+    from gossamer.mesh.control.machine.connection import TASK_WAIT_S
 
     return client.ask(do, wait=TASK_WAIT_S, **fields)
 
@@ -453,8 +453,8 @@ def check(file: Path, target: Target) -> int:
 
     from gossamer.mesh.base.errors import MeshError
     from gossamer.mesh.cli.input.own_client import own_client
-    from gossamer.mesh.control.data_directories import has_node_without_socket, stopped_directory
     from gossamer.mesh.control.errors import ControlError, NoNode
+    from gossamer.mesh.control.machine.data_directories import has_node_without_socket, stopped_directory
     from gossamer.mesh.extensions.agents.cli.program import agents_in
     from gossamer.mesh.extensions.tasks.cli import task_check
 

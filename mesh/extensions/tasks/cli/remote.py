@@ -9,8 +9,8 @@ from typing import Any
 
 from gossamer.mesh.cli.input.own_client import NamedRequest, Remote
 from gossamer.mesh.client import Client
-from gossamer.mesh.control import requests
 from gossamer.mesh.control.client.errors import MeshUnreachable
+from gossamer.mesh.control.server import dispatch
 from gossamer.mesh.control.session import pack
 from gossamer.mesh.extensions.tasks.client import RemoteTasks
 from gossamer.mesh.extensions.tasks.control import TaskChange
@@ -18,7 +18,7 @@ from gossamer.mesh.extensions.tasks.control import TaskChange
 
 async def _change(kind: type[TaskChange], client: Client, fields: dict[str, Any]) -> Any:
     connection = client._connection()
-    change = requests.decode_as(pack(fields), kind)
+    change = dispatch.decode_as(pack(fields), kind)
     session = await connection.session()
     by = connection.members[str(session.link.peer)].name
     try:
@@ -37,7 +37,7 @@ async def _watch(client: Client, fields: dict[str, Any]) -> AsyncGenerator[Any, 
             yield event
 
 
-_REQUESTS = requests.requests_in((TaskChange.__module__,))
+_REQUESTS = dispatch.requests_in((TaskChange.__module__,))
 
 REMOTE = Remote(
     answers={do: partial(_change, kind) for do, kind in _REQUESTS.items() if issubclass(kind, TaskChange)},

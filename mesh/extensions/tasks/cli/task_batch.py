@@ -9,7 +9,7 @@ from typing import Any
 
 from gossamer.mesh.cli.commands.dangers import announce, is_dry_run
 from gossamer.mesh.cli.output.printer import Output, complain
-from gossamer.mesh.control.connection import TASK_WAIT_S
+from gossamer.mesh.control.machine.connection import TASK_WAIT_S
 from gossamer.mesh.extensions.tasks.cli.task_list import Filters, fetch
 
 BATCH = 50  # tasks in one request

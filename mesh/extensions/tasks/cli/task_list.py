@@ -12,7 +12,7 @@ import click
 
 from gossamer.mesh.cli.input.spelling import choices, nearest
 from gossamer.mesh.cli.output.printer import Output, complain
-from gossamer.mesh.control.connection import TASK_WAIT_S
+from gossamer.mesh.control.machine.connection import TASK_WAIT_S
 from gossamer.mesh.extensions.tasks.journal.head import State
 
 TERMINAL_ROWS = 50  # about one screen; programs that read a pipe or JSON get all rows

@@ -127,8 +127,8 @@ def _absence(ask: Ask, kind: str, space: str | None, *, is_database: bool) -> tu
 @contextmanager
 def _source(archive: str | None, data: Path | None, mesh: str | None) -> Iterator[Ask]:
     """What answers the request "history": a node, or the database itself."""
-    from gossamer.mesh.control.connection import TASK_WAIT_S
     from gossamer.mesh.control.errors import ControlError
+    from gossamer.mesh.control.machine.connection import TASK_WAIT_S
 
     if archive is None:
         with client_of(data, mesh) as client:

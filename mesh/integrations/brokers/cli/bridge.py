@@ -32,9 +32,9 @@ from gossamer.mesh.cli.process.stopping import handle_signals, stop_timeout_s
 from gossamer.mesh.cli.process.up import OPEN_WARNING, ROOTS, read_secret, start_node, stop_node, surface
 from gossamer.mesh.cli.process.up import main as run_until_left
 from gossamer.mesh.cli.process.up_options import UpOptions
-from gossamer.mesh.control.data_directories import names_after
 from gossamer.mesh.control.errors import ControlError, Misused, NoNode
-from gossamer.mesh.control.server import ControlServer
+from gossamer.mesh.control.machine.data_directories import names_after
+from gossamer.mesh.control.server.socket_server import ControlServer
 from gossamer.mesh.extensions.observe.cli.page import Page, WebOptions, describe, open_page
 from gossamer.mesh.extensions.observe.web.own_node import OwnNode
 from gossamer.mesh.extensions.observe.web.own_token import OwnToken

@@ -26,9 +26,9 @@ from gossamer.mesh.cli.process.stopping import handle_signals, stop_timeout_s
 from gossamer.mesh.cli.process.up import main as run_until_left
 from gossamer.mesh.cli.process.up import open_servers, print_urls, start_node, stop_node, surface
 from gossamer.mesh.cli.process.up_options import UpOptions
-from gossamer.mesh.control import data_directories
-from gossamer.mesh.control.connection import is_running, running
 from gossamer.mesh.control.errors import ControlError, Misused
+from gossamer.mesh.control.machine import data_directories
+from gossamer.mesh.control.machine.connection import is_running, running
 from gossamer.mesh.integrations.gateway.cli.endpoints import Gateways
 from gossamer.mesh.integrations.gateway.cli.plugin import GatewayPlugin
 

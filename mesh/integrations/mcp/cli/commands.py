@@ -26,7 +26,7 @@ def mcp(namespace: str, data: Path | None, mesh: str | None) -> None:
     """
     import asyncio
 
-    from gossamer.mesh.control.connection import connect_relocated
+    from gossamer.mesh.control.machine.connection import connect_relocated
 
     try:
         client = client_of(data, mesh)

@@ -11,7 +11,7 @@ from typing import Any, Self
 
 import msgspec
 
-from gossamer.mesh.control.async_client import AsyncClient
+from gossamer.mesh.control.machine.async_client import AsyncClient
 from gossamer.mesh.extensions.agents.records import Capability
 from gossamer.mesh.extensions.agents.results import Marked
 from gossamer.mesh.extensions.tasks.journal.errors import UnknownTask

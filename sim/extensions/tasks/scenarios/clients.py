@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Any
 
 from gossamer.mesh.client import Client
-from gossamer.mesh.control.extension import ClientsExtension
+from gossamer.mesh.control.server.extension import ClientsExtension
 from gossamer.mesh.extensions.agents.agent import Agent
 from gossamer.mesh.extensions.tasks.execution.context import TaskContext
 from gossamer.mesh.extensions.tasks.journal.errors import Uncertain

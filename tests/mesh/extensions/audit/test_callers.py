@@ -13,8 +13,8 @@ import aiohttp
 import pytest
 
 from gossamer import AccessDenied, Client, Node, Principal
-from gossamer.mesh.control import responder
-from gossamer.mesh.control.server import ControlServer
+from gossamer.mesh.control.server import responder
+from gossamer.mesh.control.server.socket_server import ControlServer
 from gossamer.mesh.extensions.audit.control import ReadLog
 from gossamer.mesh.extensions.audit.extension import AuditExtension
 from gossamer.mesh.extensions.http.callers import Caller

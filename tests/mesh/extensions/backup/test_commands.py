@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from gossamer import AuditConfig, ControlSocket, Node, NodeConfig, create_backup, restore_backup
-from gossamer.mesh.control.connection import Client
 from gossamer.mesh.control.errors import NoNode, Refused
+from gossamer.mesh.control.machine.connection import Client
 from gossamer.mesh.core import directory_copy
 from gossamer.mesh.extensions.audit.extension import AuditExtension
 from tests.mesh.cli.fake_node import eventually

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 from gossamer import Closed, ControlSocket, KeepersUnreachable, Node, NodeConfig, NotConfirmed, StateConfig, UnknownBlob
 from gossamer.sim import World
 from tests.mesh.cli.test_commands import gossamer
+from tests.mesh.control.test_client import connect
 from tests.mesh.extensions.blobs.disks import holders, noise
-from tests.mesh.test_client import connect
 
 
 @pytest.fixture

@@ -14,8 +14,8 @@ import pytest
 from gossamer.mesh.extensions.blobs.chunks import CHUNK_BYTES
 from gossamer.mesh.extensions.blobs.sources import as_stream
 from gossamer.sim import World
+from tests.mesh.control.test_client import connect
 from tests.mesh.extensions.tasks.support import start
-from tests.mesh.test_client import connect
 
 DATA = random.Random(1).randbytes(2 * CHUNK_BYTES + 1)
 

@@ -19,7 +19,7 @@ from aiohttp.test_utils import TestServer as Server
 from gossamer import Node
 from gossamer.bench.etcd_cluster import EtcdCluster, missing
 from gossamer.mesh.cli.__main__ import run
-from gossamer.mesh.control.server import ControlServer
+from gossamer.mesh.control.server.socket_server import ControlServer
 from gossamer.mesh.extensions.consensus.base.backend import Delete, Event, Get, Put, Range, Transaction
 from gossamer.mesh.extensions.consensus.base.errors import (
     Compacted,

@@ -30,11 +30,11 @@ from gossamer import (
 )
 from gossamer.crdt.tables.model import model_of
 from gossamer.crdt.tables.outline import outline_of
-from gossamer.mesh.control.requests import CORE, requests_in
-from gossamer.mesh.control.responder import authorized
-from gossamer.mesh.control.table_read_requests import TableRead
-from gossamer.mesh.control.table_requests import Target
-from gossamer.mesh.control.trust_requests import Cut
+from gossamer.mesh.control.requests.table_read_requests import TableRead
+from gossamer.mesh.control.requests.table_requests import Target
+from gossamer.mesh.control.requests.trust_requests import Cut
+from gossamer.mesh.control.server.dispatch import CORE, requests_in
+from gossamer.mesh.control.server.responder import authorized
 from gossamer.mesh.core.control_request import ControlQuery, ControlStream, NotSo
 from gossamer.mesh.core.extension import Extension
 from gossamer.mesh.extensions.agents.directory import SPACE as DIRECTORY

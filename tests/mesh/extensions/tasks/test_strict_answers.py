@@ -12,9 +12,9 @@ import pytest
 from gossamer import Agent, Client, Node, NotAsked, TaskContext, TaskHandle
 from gossamer.mesh.cli.input.own_client import answer_through
 from gossamer.sim import World
+from tests.mesh.control.test_client import connect
 from tests.mesh.extensions.tasks.support import start
 from tests.mesh.integrations.gateway.agents import ANY
-from tests.mesh.test_client import connect
 
 UNFIT = ["a"]
 FIT = [1]

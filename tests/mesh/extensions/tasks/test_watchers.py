@@ -21,9 +21,9 @@ from gossamer import Agent, Client, ControlSocket, Fatal, Node, Reply, TaskConte
 from gossamer.mesh.cli.__main__ import run
 from gossamer.mesh.extensions.tasks.control import TaskWatch
 from gossamer.sim import World
+from tests.mesh.control.test_client import connect
 from tests.mesh.extensions.tasks.support import events_of, owner_of, start
 from tests.mesh.integrations.gateway.agents import ANY
-from tests.mesh.test_client import connect
 
 WITHIN_S = 600
 FAULTS = ["none", "crash", "isolated owner", "isolated watcher", "retry", "retry from a step"]

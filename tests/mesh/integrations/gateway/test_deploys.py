@@ -12,7 +12,7 @@ pytest.importorskip("mcp", reason="needs gossamer[mcp]")
 from mcp import Client
 
 from gossamer import Agent
-from gossamer.mesh.control.server import ControlServer
+from gossamer.mesh.control.server.socket_server import ControlServer
 from gossamer.mesh.extensions.agents.records import Capability
 from gossamer.mesh.integrations.gateway.base.mesh_access import offers_of
 from gossamer.mesh.integrations.mcp.cli.node_access import ControlAccess

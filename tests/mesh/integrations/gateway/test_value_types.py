@@ -19,7 +19,7 @@ from mcp import Client
 
 from gossamer import Agent, Node, Part, TaskContext
 from gossamer.crdt.typed.plain import plain
-from gossamer.mesh.control.server import ControlServer
+from gossamer.mesh.control.server.socket_server import ControlServer
 from gossamer.mesh.extensions.agents.large_values import VALUE_BYTES_MAX
 from gossamer.mesh.integrations.a2a.gateway import A2AGateway
 from gossamer.mesh.integrations.a2a.parts import from_a2a

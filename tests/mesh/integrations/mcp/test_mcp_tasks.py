@@ -24,7 +24,7 @@ from mcp.shared._httpx_utils import create_mcp_http_client
 from pydantic import Field, create_model
 
 from gossamer import Agent, Node, Part, TaskContext
-from gossamer.mesh.control.server import ControlServer
+from gossamer.mesh.control.server.socket_server import ControlServer
 from gossamer.mesh.extensions.http.callers import Caller
 from gossamer.mesh.extensions.tasks.journal.values import answer_schema, check_answer
 from gossamer.mesh.integrations.mcp.forms import form_for

@@ -16,7 +16,7 @@ from gossamer import (
     RegistryEntry,
     register_registry,
 )
-from gossamer.mesh.control.node_requests import diagnosis
+from gossamer.mesh.control.requests.node_requests import diagnosis
 from gossamer.mesh.extensions.agents.cli.crew import listen_options
 from gossamer.mesh.extensions.agents.cli.crew_settings import NodeSettings
 from gossamer.mesh.integrations.registries.extension import WITHDRAW_S

@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from gossamer import MeshError
-from gossamer.mesh.control import requests
+from gossamer.mesh.control.server import dispatch
 from gossamer.mesh.core.extension import Extension
 from gossamer.mesh.extensions.observe.metrics.control import ALL_ANSWERS_S
 from gossamer.mesh.extensions.observe.metrics.extension import AGENTS, HISTORY
@@ -21,7 +21,7 @@ from gossamer.sim.node import SimNode
 
 
 def ask(world: World, node: SimNode, do: str, **fields: Any) -> Any:
-    request = requests.decode(msgspec.msgpack.encode({"do": do, **fields}), Extension.control_of(node.node))
+    request = dispatch.decode(msgspec.msgpack.encode({"do": do, **fields}), Extension.control_of(node.node))
     return json.loads(json.dumps(world.run_in(node, request.answer(node.node)), allow_nan=False))
 
 

@@ -12,7 +12,7 @@ from typing import Any
 import aiohttp
 
 from gossamer import Agent, Node
-from gossamer.mesh.control.server import ControlServer
+from gossamer.mesh.control.server.socket_server import ControlServer
 from gossamer.mesh.extensions.observe.cli.page import WebOptions, open_page
 from gossamer.mesh.extensions.observe.web.own_token import OwnToken
 from tests.lan.lan import NEVER_S

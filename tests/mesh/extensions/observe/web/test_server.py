@@ -14,10 +14,10 @@ import aiohttp
 import pytest
 
 from gossamer import Agent, TaskContext
-from gossamer.mesh.control.async_client import AsyncClient
 from gossamer.mesh.control.errors import NoNode
-from gossamer.mesh.control.requests import CORE, requests_in
-from gossamer.mesh.control.socket_session import REQUEST_BYTES_MAX
+from gossamer.mesh.control.machine.async_client import AsyncClient
+from gossamer.mesh.control.machine.socket_session import REQUEST_BYTES_MAX
+from gossamer.mesh.control.server.dispatch import CORE, requests_in
 from gossamer.mesh.core.extension import Extension
 from gossamer.mesh.extensions.http.access import Access, Unprotected
 from gossamer.mesh.extensions.http.admission import Limits

@@ -10,7 +10,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from gossamer.mesh.control.server import ControlServer
+from gossamer.mesh.control.server.socket_server import ControlServer
 from gossamer.mesh.extensions.observe.cli.page import WebOptions, open_page
 from gossamer.mesh.extensions.observe.web import table_views
 from gossamer.mesh.trust.statements import Grant, Privacy

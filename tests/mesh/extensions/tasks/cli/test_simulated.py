@@ -14,8 +14,8 @@ import pytest
 
 from gossamer import Agent, Fatal, MeshError, TaskContext
 from gossamer.mesh.cli.__main__ import run
-from gossamer.mesh.control import connection
 from gossamer.mesh.control.errors import Refused
+from gossamer.mesh.control.machine import connection
 from gossamer.mesh.extensions.agents.control import Agents, Call, CallStream
 from gossamer.mesh.extensions.tasks import control
 from gossamer.mesh.extensions.tasks.cli import top

@@ -7,7 +7,7 @@ import shlex
 
 import pytest
 
-from gossamer.mesh.control.connection import TASK_WAIT_S
+from gossamer.mesh.control.machine.connection import TASK_WAIT_S
 from gossamer.mesh.core.extension import JOIN_S
 from gossamer.mesh.extensions.records.listing import LIST_SILENT_S
 from gossamer.mesh.extensions.records.records import CREATE_S

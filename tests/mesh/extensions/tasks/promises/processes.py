@@ -18,8 +18,8 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from gossamer.mesh.control.connection import Client
 from gossamer.mesh.control.errors import ControlError, Refused
+from gossamer.mesh.control.machine.connection import Client
 from tests.lan.lan import NEVER_S, ROOT, Host, Lan, Loopback
 from tests.mesh.extensions.tasks.promises import values
 from tests.mesh.extensions.tasks.promises.case import DAY, Job

@@ -1,0 +1,1 @@
+"""The nodes of this machine: their data directories, remembered options and pairing, and how commands reach them."""
