@@ -23,8 +23,8 @@ from gossamer.crdt.export.restore import Restored
 from gossamer.crdt.tables.change import FieldChange
 from gossamer.crdt.tables.change import Record as Record_
 from gossamer.crdt.tables.change import RecordChange
-from gossamer.crdt.tables.table import Other
-from gossamer.crdt.tables.table import Record
+from gossamer.crdt.tables.api.table import Other
+from gossamer.crdt.tables.api.table import Record
 from gossamer.crdt.types.add_wins_set import Set
 from gossamer.crdt.types.bounded import Bounded
 from gossamer.crdt.types.counter import Counter

@@ -170,12 +170,12 @@ def small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("gossamer.crdt.core.blocks.BLOCK_ENTRIES", 4)
     monkeypatch.setattr("gossamer.crdt.core.blocks.BlockCache.__init__", _without_room(BlockCache.__init__))
     monkeypatch.setattr("gossamer.mesh.state.detached.RESIDENT_BYTES_MAX", 0)
-    monkeypatch.setattr("gossamer.crdt.tables.index.STEP_RECORDS", 3)
-    monkeypatch.setattr("gossamer.crdt.tables.index.FILLED_RECORDS", 5)
-    monkeypatch.setattr("gossamer.crdt.tables.index_notes.LOGGED_AFTER_MAX", 6)
-    monkeypatch.setattr("gossamer.crdt.tables.ids_view.FIRST_IDS", 2)
-    monkeypatch.setattr("gossamer.crdt.tables.ids_view.IDS_PER_LOOKUP", 2)
-    monkeypatch.setattr("gossamer.crdt.tables.mirror_table.ROWS_TOGETHER", 3)
+    monkeypatch.setattr("gossamer.crdt.mirror.index.STEP_RECORDS", 3)
+    monkeypatch.setattr("gossamer.crdt.mirror.index.FILLED_RECORDS", 5)
+    monkeypatch.setattr("gossamer.crdt.mirror.index_notes.LOGGED_AFTER_MAX", 6)
+    monkeypatch.setattr("gossamer.crdt.mirror.ids_view.FIRST_IDS", 2)
+    monkeypatch.setattr("gossamer.crdt.mirror.ids_view.IDS_PER_LOOKUP", 2)
+    monkeypatch.setattr("gossamer.crdt.mirror.mirror_table.ROWS_TOGETHER", 3)
 
 
 def _without_room(init):

@@ -13,7 +13,7 @@ HEAVY = {
     "click",
     "cloudpickle",
     "gossamer.crdt.export",
-    "gossamer.crdt.tables.table",
+    "gossamer.crdt.tables.api.table",
     "cryptography",
     "greenlet",
     "jsonschema",
@@ -56,7 +56,7 @@ SECRET = "the-secret-of-these-tests-0123456789"
 
 # A client needs none of these modules, and none of those below them.
 HEAVY_FOR_CLIENTS = {
-    *(HEAVY - {"gossamer.crdt.tables.table"}),
+    *(HEAVY - {"gossamer.crdt.tables.api.table"}),
     "gossamer.mesh.base.wire",
     "gossamer.mesh.core.config",
     "gossamer.mesh.core.extension",

@@ -26,6 +26,7 @@ FURTHER_CASES = "[...]"
 
 # CRDT laws, replication and durability, membership, Raft, task journals, durable messages and rights.
 CORE = (
+    "tests/crdt/mirror/",
     "tests/crdt/test_",
     "tests/mesh/extensions/consensus/",
     "tests/mesh/extensions/namespaces/",

@@ -21,6 +21,7 @@ from gossamer.crdt.declared.ddl import IndexDefinition, definition_in
 from gossamer.crdt.declared.declaration import DECLARATIONS_CACHED, Declaration, merged
 from gossamer.crdt.declared.syntax import folded, name_of, parse
 from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.mirror.sql_tables import TableModel
 from gossamer.crdt.tables.declared_names import CATALOG, OWN_PREFIX, has_declarations
 from gossamer.crdt.tables.flat import plain_record
 from gossamer.crdt.tables.generations import mark_updates
@@ -28,7 +29,6 @@ from gossamer.crdt.tables.outline import FieldOutline, Outline, ShapeOutline, Ty
 from gossamer.crdt.tables.outlined_model import OutlinedModel, outlined_model
 from gossamer.crdt.tables.reading import ABSENT, StoredRecord, ids_in
 from gossamer.crdt.tables.shape import REGISTER, Shape
-from gossamer.crdt.tables.sql_tables import TableModel
 from gossamer.crdt.tables.writing import RecordWriter, delete_record
 from gossamer.crdt.types.map import MapStore, delete
 from gossamer.crdt.types.register import assign

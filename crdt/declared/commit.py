@@ -18,6 +18,7 @@ from gossamer.crdt.declared.skipped_migrations import note_commit, reads_user_ro
 from gossamer.crdt.document import Document
 from gossamer.crdt.engine.transaction import Transaction
 from gossamer.crdt.export.capture import estimate_entries
+from gossamer.crdt.tables.api.rows import Rows
 from gossamer.crdt.tables.declared_names import was_declared
 from gossamer.crdt.tables.edits import is_same
 from gossamer.crdt.tables.flat import READ_TOGETHER, plain_records
@@ -33,7 +34,6 @@ from gossamer.crdt.tables.generations import (
 from gossamer.crdt.tables.migration_notes import Origin, note_origin
 from gossamer.crdt.tables.reading import ABSENT, StoredRecord, ids_in
 from gossamer.crdt.tables.row_deletes import delete_usual_rows, drop_tombstones
-from gossamer.crdt.tables.rows import Rows
 from gossamer.crdt.tables.writing import expand_plain_value
 from gossamer.crdt.types.map import MapStore, delete
 from gossamer.crdt.types.register import assign

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from gossamer.crdt.declared.syntax import Group, Item, name_of, parse, qualified_name, split, symbols, text_of
-from gossamer.crdt.tables.mirror_database import quoted
+from gossamer.crdt.mirror.mirror_database import quoted
 
 _TABLE_CONSTRAINTS = ("constraint", "primary", "unique", "check", "foreign")
 

@@ -23,8 +23,8 @@ from gossamer.crdt.declared.ddl import (
 )
 from gossamer.crdt.declared.layout import TableLayout, layout_of
 from gossamer.crdt.declared.syntax import folded, normalised
-from gossamer.crdt.tables.mirror_database import Connection
-from gossamer.crdt.tables.sql_functions import add_functions
+from gossamer.crdt.mirror.mirror_database import Connection
+from gossamer.crdt.mirror.sql_functions import add_functions
 
 DECLARATIONS_CACHED = 1024
 

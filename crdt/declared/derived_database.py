@@ -27,9 +27,9 @@ from gossamer.crdt.declared.derived_schema import (
 from gossamer.crdt.declared.derived_table import DerivedTable
 from gossamer.crdt.declared.generated_keys import latest_tick, site_of
 from gossamer.crdt.document import Document
+from gossamer.crdt.mirror.mirror_database import Connection, quoted
+from gossamer.crdt.mirror.sql_functions import add_functions
 from gossamer.crdt.tables.declared_names import CATALOG, OWN_PREFIX
-from gossamer.crdt.tables.mirror_database import Connection, quoted
-from gossamer.crdt.tables.sql_functions import add_functions
 
 FORMAT = 2  # of the database. Raise it when its own tables change, or the rules by which rows follow from records
 

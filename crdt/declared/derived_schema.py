@@ -17,8 +17,8 @@ from gossamer.crdt.declared.catalog import Catalog
 from gossamer.crdt.declared.ddl import Clause, IndexDefinition, label_of
 from gossamer.crdt.declared.declaration import Declaration
 from gossamer.crdt.declared.syntax import folded, literal
+from gossamer.crdt.mirror.mirror_database import quoted
 from gossamer.crdt.tables.declared_names import OWN_PREFIX
-from gossamer.crdt.tables.mirror_database import quoted
 
 IS_TWIN = "gossamer_is_twin"
 

@@ -18,13 +18,13 @@ from gossamer.crdt.core.paged import END
 from gossamer.crdt.declared.derived_schema import GENERATIONS, NOTES, WRITTEN, TableSchema
 from gossamer.crdt.declared.table_rows import TableRows
 from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.mirror.index_backlog import Positions
+from gossamer.crdt.mirror.index_notes import LOGGED_AFTER_MAX, Blocks
+from gossamer.crdt.mirror.mirror_database import Connection
+from gossamer.crdt.mirror.table_blocks import differing_ranges, ids_in_memory, table_blocks
 from gossamer.crdt.tables.flat import READ_TOGETHER, plain_records, stored_ids
 from gossamer.crdt.tables.generations import generations_of
-from gossamer.crdt.tables.index_backlog import Positions
-from gossamer.crdt.tables.index_notes import LOGGED_AFTER_MAX, Blocks
-from gossamer.crdt.tables.mirror_database import Connection
 from gossamer.crdt.tables.reading import maps_of
-from gossamer.crdt.tables.table_blocks import differing_ranges, ids_in_memory, table_blocks
 
 PLACED_TOGETHER = 32  # deferred records in one step. A duplicate takes several statements
 SCANNED_TOGETHER = 4096  # ids that one step only lists

@@ -11,8 +11,8 @@ from functools import lru_cache
 from typing import Any, Literal, NamedTuple, TypeAlias
 
 from gossamer.crdt.declared.syntax import folded
+from gossamer.crdt.mirror.mirror_database import Connection, quoted
 from gossamer.crdt.tables.cells import INTEGER_END, Cell
-from gossamer.crdt.tables.mirror_database import Connection, quoted
 
 Affinity: TypeAlias = Literal["INTEGER", "TEXT", "BLOB", "REAL", "NUMERIC"]
 Key: TypeAlias = tuple[Cell, ...]

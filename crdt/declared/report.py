@@ -11,7 +11,7 @@ import msgspec
 
 from gossamer.crdt.core.errors import Duplicate
 from gossamer.crdt.declared.derived_schema import LEFT_OUT, NOTES, TWINS
-from gossamer.crdt.tables.mirror_database import Connection, quoted
+from gossamer.crdt.mirror.mirror_database import Connection, quoted
 
 
 def duplicates_in(connection: Connection) -> list[Duplicate]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple, TypeAlias
 
-from gossamer.crdt.tables.sql_tokens import Token, tokens_of
+from gossamer.crdt.mirror.sql_tokens import Token, tokens_of
 
 _ASCII_LOWER = {code: code + 32 for code in range(ord("A"), ord("Z") + 1)}
 

@@ -14,9 +14,9 @@ from gossamer.crdt.core.value import Value
 from gossamer.crdt.declared.declaration import scratch_database
 from gossamer.crdt.declared.derived_schema import LEFT_OUT, TWINS, TableSchema, Unique
 from gossamer.crdt.declared.layout import Key
+from gossamer.crdt.mirror.mirror_database import Connection, placeholders, quoted
 from gossamer.crdt.tables import host
 from gossamer.crdt.tables.cells import Cell
-from gossamer.crdt.tables.mirror_database import Connection, placeholders, quoted
 from gossamer.crdt.tables.reading import ABSENT
 
 Row = Sequence[Cell]

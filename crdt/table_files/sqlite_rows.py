@@ -11,12 +11,12 @@ from pathlib import Path
 from typing import Any
 
 from gossamer.crdt.declared.layout import layout_of
+from gossamer.crdt.mirror.mirror_database import quoted as quoted_name
 from gossamer.crdt.table_files.columns import Column, Columns
 from gossamer.crdt.table_files.json_values import DECODER
 from gossamer.crdt.table_files.problems import BadCell, BadFile, Problem, quoted
 from gossamer.crdt.table_files.sheet import Sheet, SheetRow, listed
 from gossamer.crdt.table_files.source import Progress
-from gossamer.crdt.tables.mirror_database import quoted as quoted_name
 
 SQLITE_MARK = b"SQLite format 3\0"
 FETCHED_TOGETHER = 64

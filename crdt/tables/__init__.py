@@ -12,9 +12,8 @@ The *shape* of each field chooses the replicated type that stores it. Then the d
 values becomes ordinary operations of the document. A map cannot tell an empty list from a missing one, and keeps no
 trace of a delete. So a table also writes hidden registers, its *marks*, which list the records and their parts.
 
-Queries run on the *mirror*, a local SQLite copy with one row for each record. A write only notes the id of its record,
-and the next query brings those rows up to date. A query is a generator of requests, so the same code runs on a node, in
-a process that reads the mirror's file, and in a remote client.
+Queries run on the *mirror*, a local SQLite copy of the records (``crdt/mirror``). A query is a generator of requests,
+so the same code runs on a node, in a process that reads the mirror's file, and in a remote client.
 
 Invariants
 ----------
@@ -23,9 +22,6 @@ Invariants
   tables of a client whose classes it lacks.
 - Each record is read back before it is written, so a table stores nothing that it could not return.
 - An edit writes only what it has changed, so the concurrent edits of others stay.
-- The mirror is derived, and can always be built again. No merge depends on it.
-- SQLite decides only what it decides as Python would. It returns the other records as *doubtful*, and the reader
-  decides them with their class.
 - A fast path gives the same results and operations as ``reading.py`` and ``writing.py``, which define them.
 - The package is pure. Its logger, locks and temporary files are injected through ``host.py``.
 
@@ -41,16 +37,15 @@ Rejected alternatives
 Reading order
 -------------
 
-1. ``table.py`` is what programs use, and ``rows.py`` is the same table with plain values.
+1. ``api/table.py`` is what programs use, and ``api/rows.py`` is the same table with plain values.
 2. ``model.py`` converts records, and ``shape.py`` chooses the type of each field.
 3. ``reading.py`` has the rules of the marks. ``writing.py`` and ``edits.py`` write by them.
 4. ``merging.py`` is the three-way merge of ``save``, for which ``matching.py`` pairs the items of lists.
-5. ``query.py`` defines what a query means, ``table_reader.py`` makes its requests, and ``lookup.py`` answers them.
-6. ``index.py`` keeps a ``mirror_table.py`` equal to the records, with the cells that ``columns.py`` derives.
+5. ``query.py`` defines what a query means, and ``table_reader.py`` makes its requests.
+6. ``columns.py`` derives the cells that the mirror has for a record.
 7. ``outline.py`` describes a model to a node that lacks its class, and ``audit.py`` finds where the two disagree.
-8. ``statement.py`` checks a caller's SQL, and ``statement_run.py`` runs it on the mirror.
-9. ``flat.py``, ``creating.py``, ``entry_values.py`` and ``row_deletes.py`` are the fast paths for whole records.
+8. ``flat.py``, ``creating.py``, ``entry_values.py`` and ``row_deletes.py`` are the fast paths for whole records.
 
-``trash.py``, ``expiry.py``, ``filling.py`` and ``unique.py`` each add one feature. The tables that SQL declares are in
-``crdt/declared``.
+``trash.py``, ``expiry.py``, ``filling.py`` and ``api/unique.py`` each add one feature. The tables that SQL declares are
+in ``crdt/declared``.
 """

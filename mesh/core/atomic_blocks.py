@@ -22,7 +22,7 @@ from queue import Empty, SimpleQueue
 from typing import Any
 
 from gossamer.crdt import Document
-from gossamer.crdt.tables.table import Edit
+from gossamer.crdt.tables.api.table import Edit
 from gossamer.mesh.base.callbacks import log
 from gossamer.mesh.base.errors import Closed
 from gossamer.mesh.base.own_loop import RESERVATION

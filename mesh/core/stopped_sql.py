@@ -10,14 +10,14 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from gossamer.crdt import Document, InvalidValue
-from gossamer.crdt.tables.index import Index
-from gossamer.crdt.tables.mirror import Mirror
-from gossamer.crdt.tables.mirror_database import Failure, Snapshot
-from gossamer.crdt.tables.rows import Rows
-from gossamer.crdt.tables.sql_results import SqlResult
-from gossamer.crdt.tables.sql_tables import TableModel
-from gossamer.crdt.tables.statement import Checked, check
-from gossamer.crdt.tables.statement_run import Result, SqlTable, run, snapshot_of
+from gossamer.crdt.mirror.index import Index
+from gossamer.crdt.mirror.mirror import Mirror
+from gossamer.crdt.mirror.mirror_database import Failure, Snapshot
+from gossamer.crdt.mirror.sql_results import SqlResult
+from gossamer.crdt.mirror.sql_tables import TableModel
+from gossamer.crdt.mirror.statement import Checked, check
+from gossamer.crdt.mirror.statement_run import Result, SqlTable, run, snapshot_of
+from gossamer.crdt.tables.api.rows import Rows
 from gossamer.mesh.base.state_config import StateConfig
 from gossamer.mesh.core.stopped_node import StoredSpace
 from gossamer.mesh.state.disk.index_files import IndexFiles

@@ -15,9 +15,9 @@ from gossamer.crdt.declared.changeset import Changeset, RowChanges, SchemaChange
 from gossamer.crdt.declared.derived_schema import GENERATIONS
 from gossamer.crdt.declared.layout import Key, TableLayout, layout_of
 from gossamer.crdt.engine.change import LARGE_CHANGE_BYTES_MAX
+from gossamer.crdt.mirror.mirror_database import Connection, quoted
 from gossamer.crdt.tables.declared_names import OWN_PREFIX
 from gossamer.crdt.tables.edits import is_same
-from gossamer.crdt.tables.mirror_database import Connection, quoted
 from gossamer.mesh.control.client.transaction import WRITES_MAX
 from gossamer.mesh.dbapi.client_file import MASTER, clear_temporary
 from gossamer.mesh.dbapi.errors import translated, with_code

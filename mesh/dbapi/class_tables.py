@@ -9,14 +9,14 @@ from functools import partial
 from typing import NamedTuple, NoReturn
 
 from gossamer.crdt.declared.syntax import folded, literal
+from gossamer.crdt.mirror.lookup import Catalog
+from gossamer.crdt.mirror.mirror_database import CATALOG, Connection, quoted
+from gossamer.crdt.mirror.sql_tokens import tokens_of
+from gossamer.crdt.mirror.statement import view
 from gossamer.crdt.tables.columns import UNFIT, stored_columns
 from gossamer.crdt.tables.declared_names import OWN_PREFIX
-from gossamer.crdt.tables.lookup import Catalog
-from gossamer.crdt.tables.mirror_database import CATALOG, Connection, quoted
 from gossamer.crdt.tables.outlined_model import outlined_model
 from gossamer.crdt.tables.searches import NotCurrent
-from gossamer.crdt.tables.sql_tokens import tokens_of
-from gossamer.crdt.tables.statement import view
 from gossamer.mesh.dbapi.client_file import ClientFile, replaced_error
 from gossamer.mesh.dbapi.node_calls import NodeCalls
 from gossamer.mesh.state.disk.index_files import inherited_identity, intact_identity, uri_of

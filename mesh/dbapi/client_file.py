@@ -8,9 +8,9 @@ from collections.abc import Callable, Hashable
 from typing import Any
 
 from gossamer.crdt.declared.derived_schema import DECLARED_SQL, add_twin_function
+from gossamer.crdt.mirror.mirror_database import Connection
+from gossamer.crdt.mirror.sql_functions import add_functions
 from gossamer.crdt.tables.declared_names import OWN_PREFIX
-from gossamer.crdt.tables.mirror_database import Connection
-from gossamer.crdt.tables.sql_functions import add_functions
 from gossamer.mesh.dbapi.errors import code_of, with_code
 from gossamer.mesh.dbapi.node_calls import Grant, NodeCalls
 from gossamer.mesh.state.disk.index_files import QUICK_DELETES, inherited_identity, intact_identity

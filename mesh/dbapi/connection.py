@@ -10,7 +10,7 @@ from os import PathLike
 from typing import TYPE_CHECKING, Any, Literal, Self
 
 from gossamer.crdt.declared.derived_schema import IS_TWIN, OWN_TABLES
-from gossamer.crdt.tables.mirror_database import quoted
+from gossamer.crdt.mirror.mirror_database import quoted
 from gossamer.mesh.client import Client
 from gossamer.mesh.core.blocking import Blocking
 from gossamer.mesh.dbapi.clients import client_for, note_user

@@ -21,9 +21,9 @@ from gossamer.crdt.declared.syntax import (
     split,
     symbols,
 )
+from gossamer.crdt.mirror.mirror_database import quoted
+from gossamer.crdt.mirror.sql_tokens import Replacement, replaced
 from gossamer.crdt.tables.declared_names import OWN_PREFIX
-from gossamer.crdt.tables.mirror_database import quoted
-from gossamer.crdt.tables.sql_tokens import Replacement, replaced
 from gossamer.mesh.dbapi.statements import main_keyword_at
 
 NEW_KEY = "gossamer_new_key"

@@ -16,8 +16,8 @@ from typing import NamedTuple
 from gossamer.crdt.declared.declaration import scratch_database
 from gossamer.crdt.declared.derived_schema import DECLARED_SQL
 from gossamer.crdt.declared.syntax import folded, literal
+from gossamer.crdt.mirror.mirror_database import Connection, quoted
 from gossamer.crdt.tables.declared_names import OWN_PREFIX
-from gossamer.crdt.tables.mirror_database import Connection, quoted
 from gossamer.mesh.dbapi.errors import with_code
 
 _ARE_ON = "(SELECT foreign_keys FROM pragma_foreign_keys)"

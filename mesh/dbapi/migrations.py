@@ -13,7 +13,7 @@ import sqlite3
 from typing import Literal
 
 from gossamer.crdt.declared.changeset import ALEMBIC_VERSIONS, Changeset
-from gossamer.crdt.tables.mirror_database import Connection
+from gossamer.crdt.mirror.mirror_database import Connection
 from gossamer.mesh.dbapi.errors import with_code
 from gossamer.mesh.dbapi.pragmas import user_version
 from gossamer.mesh.dbapi.schema_changes import find

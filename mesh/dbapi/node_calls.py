@@ -10,8 +10,8 @@ from typing import Any, NamedTuple
 from gossamer.crdt.core.root_errors import TryAgain
 from gossamer.crdt.declared.catalog import untyped_model
 from gossamer.crdt.declared.changeset import Changeset
+from gossamer.crdt.mirror.sql_tables import ID_COLUMN
 from gossamer.crdt.tables.declared_names import CATALOG
-from gossamer.crdt.tables.sql_tables import ID_COLUMN
 from gossamer.mesh.base.callbacks import log
 from gossamer.mesh.base.error_values import EXPECTED
 from gossamer.mesh.client import Client

@@ -10,8 +10,8 @@ from gossamer.crdt.declared.declaration import scratch_database
 from gossamer.crdt.declared.derived_schema import IS_TWIN
 from gossamer.crdt.declared.layout import layout_of
 from gossamer.crdt.declared.syntax import name_of, parse, qualified_name, symbols, text_of
+from gossamer.crdt.mirror.mirror_database import Connection, quoted
 from gossamer.crdt.tables.declared_names import OWN_PREFIX
-from gossamer.crdt.tables.mirror_database import Connection, quoted
 from gossamer.mesh.dbapi.client_file import MASTER
 from gossamer.mesh.dbapi.errors import LEAVE_OUT, USE_THE_CLASS, refusal
 from gossamer.mesh.dbapi.node_calls import NodeCalls

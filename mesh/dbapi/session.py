@@ -12,7 +12,7 @@ from gossamer.crdt.declared.changeset import ALEMBIC_VERSIONS
 from gossamer.crdt.declared.declaration import scratch_database
 from gossamer.crdt.declared.derived_schema import DECLARED_SQL
 from gossamer.crdt.declared.syntax import folded, parse
-from gossamer.crdt.tables.mirror_database import Connection
+from gossamer.crdt.mirror.mirror_database import Connection
 from gossamer.mesh.dbapi.class_tables import ClassTables
 from gossamer.mesh.dbapi.client_file import MASTER, OPEN_TRIES_MAX, ClientFile, replaced_error
 from gossamer.mesh.dbapi.errors import USE_THE_CLASS, code_of, refusal, with_code

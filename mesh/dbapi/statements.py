@@ -9,8 +9,8 @@ from typing import Literal, NamedTuple, TypeAlias, get_args
 
 from gossamer.crdt.declared.changeset import ALEMBIC_VERSIONS
 from gossamer.crdt.declared.syntax import Group, Item, folded, name_of, parse, qualified_name, symbols
+from gossamer.crdt.mirror.sql_tokens import Replacement, iter_tokens, replaced, tokens_of
 from gossamer.crdt.tables.declared_names import OWN_PREFIX
-from gossamer.crdt.tables.sql_tokens import Replacement, iter_tokens, replaced, tokens_of
 from gossamer.mesh.dbapi.client_file import MASTER, TEMP_MASTER
 from gossamer.mesh.dbapi.errors import LEAVE_OUT, ONLY_A_COPY, ONLY_TABLES, refusal
 from gossamer.mesh.dbapi.pragmas import pragma_of

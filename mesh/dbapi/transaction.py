@@ -18,7 +18,7 @@ from gossamer.crdt.declared.derived_schema import IS_TWIN, STATE
 from gossamer.crdt.declared.generated_keys import keys_after
 from gossamer.crdt.declared.layout import layout_of
 from gossamer.crdt.declared.syntax import parse
-from gossamer.crdt.tables.mirror_database import Connection
+from gossamer.crdt.mirror.mirror_database import Connection
 from gossamer.mesh.dbapi import inserts
 from gossamer.mesh.dbapi.capture import START, Capture
 from gossamer.mesh.dbapi.client_file import OPEN_TRIES_MAX, ClientFile, replaced_error

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Generic, TypeVar
 
-from gossamer.crdt.tables.sql_results import SqlResult, shaped_rows
+from gossamer.crdt.mirror.sql_results import SqlResult, shaped_rows
 from gossamer.mesh.base.errors import Closed, SpaceDropped
 from gossamer.mesh.base.reader import Reader
 from gossamer.mesh.base.state_config import TURN_NS_MAX

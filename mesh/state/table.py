@@ -15,16 +15,16 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 import gossamer.crdt as crdt
 from gossamer.crdt import Event
 from gossamer.crdt.core.paged import differing_keys
+from gossamer.crdt.mirror.index import Index, index_of
+from gossamer.crdt.tables.api.unique import Unique
 from gossamer.crdt.tables.change import PlainChange, Record, watched_change
 from gossamer.crdt.tables.change import RecordChange as RecordChange
 from gossamer.crdt.tables.flat import plain_record
-from gossamer.crdt.tables.index import Index, index_of
 from gossamer.crdt.tables.item_marks import watch_defaults
 from gossamer.crdt.tables.model import Model
 from gossamer.crdt.tables.reading import ABSENT, ids_in, maps_of
 from gossamer.crdt.tables.searches import NotCurrent, Steps, run_steps
 from gossamer.crdt.tables.trash import check_time
-from gossamer.crdt.tables.unique import Unique
 from gossamer.mesh.base.callbacks import log as logger
 from gossamer.mesh.base.errors import AccessDenied
 from gossamer.mesh.base.first_use import is_behind
@@ -33,8 +33,8 @@ from gossamer.mesh.state.replica.replica import Replica
 from gossamer.transport.identity import Origin
 
 if TYPE_CHECKING:
-    from gossamer.crdt.tables.lookup import Lookup
-    from gossamer.crdt.tables.mirror_database import Connection
+    from gossamer.crdt.mirror.lookup import Lookup
+    from gossamer.crdt.mirror.mirror_database import Connection
 
 T = TypeVar("T")
 

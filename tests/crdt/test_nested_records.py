@@ -12,10 +12,10 @@ from gossamer.crdt import Change, Counter, Document, InvalidValue, Text
 from gossamer.crdt.core.marks import PARTS, RECORDS, TABLE_MARKS
 from gossamer.crdt.engine import paging
 from gossamer.crdt.engine.paging import Checkpoint
+from gossamer.crdt.tables.api.rows import Rows
 from gossamer.crdt.tables.flat import plain_record, plain_records
 from gossamer.crdt.tables.model import model_of
 from gossamer.crdt.tables.reading import StoredRecord
-from gossamer.crdt.tables.rows import Rows
 from gossamer.crdt.types.map import MapStore
 from gossamer.transport.spool import Spool
 from tests.crdt.models import FIELDS, LIBRARIES, model_with

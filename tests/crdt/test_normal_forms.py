@@ -9,8 +9,8 @@ from random import Random
 
 import pytest
 
+from gossamer.crdt.mirror.sql_functions import add_functions
 from gossamer.crdt.table_files.columns import loosely
-from gossamer.crdt.tables.sql_functions import add_functions
 
 normalize = unicodedata.normalize
 OTHERS = "aeAé ệᾷ한\u1112\u1161\u11abかｶ\u0b47\u0b3e\u034f😀…"  # U+034F is an accent that ends a run of marks

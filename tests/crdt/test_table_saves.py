@@ -7,10 +7,10 @@ from random import Random
 import pytest
 
 from gossamer.crdt import Document
+from gossamer.crdt.tables.api.rows import Rows
 from gossamer.crdt.tables.model import model_of
 from gossamer.crdt.tables.outline import outline_of
 from gossamer.crdt.tables.outlined_model import outlined_model
-from gossamer.crdt.tables.rows import Rows
 from tests.crdt.test_table_lists import Line, saver
 
 

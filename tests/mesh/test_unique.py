@@ -14,7 +14,7 @@ import pytest
 
 from gossamer import Duplicate, InvalidValue
 from gossamer.crdt import Document, Text
-from gossamer.crdt.tables import unique
+from gossamer.crdt.tables.api import unique
 from gossamer.mesh.control.server import dispatch
 from gossamer.mesh.core.control_request import NoSuchRequest
 from gossamer.sim import World

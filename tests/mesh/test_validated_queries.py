@@ -7,7 +7,8 @@ import pytest
 
 from gossamer import Client, ControlSocket, InvalidValue, Node
 from gossamer.crdt import Document
-from gossamer.crdt.tables import audit, mirror_table
+from gossamer.crdt.mirror import mirror_table
+from gossamer.crdt.tables import audit
 
 ADVICE = r"`invalid\(\)`.*`strict=False`"
 

@@ -18,11 +18,11 @@ from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.value import VALUE_BYTES_MAX, check_key, pack
 from gossamer.crdt.declared.layout import TableLayout, layout_of
 from gossamer.crdt.declared.syntax import folded
+from gossamer.crdt.mirror.mirror_database import placeholders, quoted
 from gossamer.crdt.table_files.declared_rows import TextTable
 from gossamer.crdt.table_files.problems import BadFile, Problem
 from gossamer.crdt.table_files.sheet import IGNORE_REMEDY
 from gossamer.crdt.table_files.sqlite_rows import SqliteTable
-from gossamer.crdt.tables.mirror_database import placeholders, quoted
 from gossamer.mesh.cli.output.printer import complain
 from gossamer.mesh.cli.output.progress import ProgressLine
 from gossamer.mesh.control.errors import ControlError

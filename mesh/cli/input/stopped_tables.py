@@ -12,13 +12,13 @@ import msgspec
 from gossamer.crdt import Document, InvalidValue
 from gossamer.crdt.core.value import Value
 from gossamer.crdt.export.capture import estimate_entries
+from gossamer.crdt.mirror.sql_tables import TableModel, stored_tables
 from gossamer.crdt.table_files.items import exported_records, whole_records
 from gossamer.crdt.tables.flat import plain_records
 from gossamer.crdt.tables.item_marks import watch_defaults
 from gossamer.crdt.tables.outlined_model import OutlinedModel, outlined_model
 from gossamer.crdt.tables.reading import ABSENT, ids_in
 from gossamer.crdt.tables.shape import ItemDefault
-from gossamer.crdt.tables.sql_tables import TableModel, stored_tables
 from gossamer.crdt.tables.unfit import COMMAND_REMEDY, with_remedy
 from gossamer.mesh.control.errors import ControlError
 from gossamer.mesh.control.requests.table_file_requests import (

@@ -10,8 +10,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from gossamer.crdt.core.value import Value
+from gossamer.crdt.tables.api.unique import Claims, Constraint, Holders, Values
 from gossamer.crdt.tables.table_reader import Written
-from gossamer.crdt.tables.unique import Claims, Constraint, Holders, Values
 from gossamer.mesh.control.requests.unique_requests import FindHolders
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from contextlib import aclosing
 from msgspec.structs import replace
 
 from gossamer.crdt.core.errors import Duplicate
-from gossamer.crdt.tables.unique import sorted_duplicates
+from gossamer.crdt.tables.api.unique import sorted_duplicates
 from gossamer.mesh.control.client.connection import Connection
 from gossamer.mesh.control.client.table_memory import TableMemory
 from gossamer.mesh.control.requests.unique_requests import ListDeclaredDuplicates, ListDuplicates

@@ -10,15 +10,15 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, overload
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.marks import is_reserved
 from gossamer.crdt.core.value import check_key
+from gossamer.crdt.tables.api.rows import View
+from gossamer.crdt.tables.api.unique import Unique, constraints_of
 from gossamer.crdt.tables.audit import Audit
 from gossamer.crdt.tables.change import Record
 from gossamer.crdt.tables.listing import pack_record
 from gossamer.crdt.tables.model import model_of
 from gossamer.crdt.tables.outline import outline_of
-from gossamer.crdt.tables.rows import View
 from gossamer.crdt.tables.searches import NotCurrent, Steps, run_steps
 from gossamer.crdt.tables.table_reader import NOTHING_WRITTEN, Overlay, TableReader, Written
-from gossamer.crdt.tables.unique import Unique, constraints_of
 from gossamer.mesh.control.caller_thread import to_loop
 from gossamer.mesh.control.client.connection import Connection
 from gossamer.mesh.control.client.member_reads import MemberReads
@@ -27,8 +27,8 @@ from gossamer.mesh.control.requests.table_read_requests import GetRecord, TableR
 from gossamer.mesh.control.requests.table_requests import GivenTable, Target
 
 if TYPE_CHECKING:
-    from gossamer.crdt.tables.lookup import Catalog
-    from gossamer.crdt.tables.mirror_database import Connection as SqliteConnection
+    from gossamer.crdt.mirror.lookup import Catalog
+    from gossamer.crdt.mirror.mirror_database import Connection as SqliteConnection
     from gossamer.mesh.state.disk.mirror_reader import MirrorReader
 
 T = TypeVar("T")

@@ -16,12 +16,12 @@ from gossamer.crdt.core.errors import ChangeTooLarge, InvalidValue
 from gossamer.crdt.core.root_errors import TryAgain
 from gossamer.crdt.core.value import Value
 from gossamer.crdt.engine.change import CHANGE_BYTES_MAX, LARGE_CHANGE_BYTES_MAX
+from gossamer.crdt.tables.api.rows import View
 from gossamer.crdt.tables.edits import is_same
 from gossamer.crdt.tables.expiry import timed_id
 from gossamer.crdt.tables.flat import are_rows
 from gossamer.crdt.tables.lost_updates import edit_refusal, overlaps_in_number
 from gossamer.crdt.tables.reading import ABSENT
-from gossamer.crdt.tables.rows import View
 from gossamer.crdt.tables.spelling import is_respelled
 from gossamer.crdt.tables.table_reader import NOTHING_WRITTEN, Written
 from gossamer.crdt.tables.written_records import WrittenRecords

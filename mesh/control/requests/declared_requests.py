@@ -15,12 +15,12 @@ from gossamer.crdt.declared.commit import write_changeset
 from gossamer.crdt.declared.report import findings_in
 from gossamer.crdt.declared.skipped_migrations import skipped_migration
 from gossamer.crdt.declared.syntax import folded
+from gossamer.crdt.mirror.sql_tables import TableModel, columns_of
+from gossamer.crdt.tables.api.rows import Rows
 from gossamer.crdt.tables.declared_names import has_declarations, was_declared
 from gossamer.crdt.tables.described_model import outlined
 from gossamer.crdt.tables.flat import plain_record
 from gossamer.crdt.tables.reading import ABSENT, ids_in
-from gossamer.crdt.tables.rows import Rows
-from gossamer.crdt.tables.sql_tables import TableModel, columns_of
 from gossamer.mesh.base.errors import StorageFault
 from gossamer.mesh.control.requests.state_requests import Key, SpaceQuery
 from gossamer.mesh.control.requests.table_requests import GivenTable, TableWrite, Target, opened

@@ -8,8 +8,8 @@ from itertools import chain, islice
 from gossamer.crdt.core.errors import Duplicate
 from gossamer.crdt.core.value import Value
 from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.tables.api.unique import Claims, Constraint
 from gossamer.crdt.tables.flat import plain_records
-from gossamer.crdt.tables.unique import Claims, Constraint
 
 
 class ImportDuplicates:

@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, TypeAlias, cast
 import msgspec
 
 from gossamer.crdt import InvalidValue
+from gossamer.crdt.mirror.sql_results import SqlResult
+from gossamer.crdt.mirror.sql_tables import TableModel, columns_of, stored_tables
 from gossamer.crdt.tables.outlined_model import OutlinedModel
-from gossamer.crdt.tables.sql_results import SqlResult
-from gossamer.crdt.tables.sql_tables import TableModel, columns_of, stored_tables
 from gossamer.crdt.tables.unfit import COMMAND_REMEDY, with_remedy
 from gossamer.mesh.base.errors import Closed
 from gossamer.mesh.control.requests.state_requests import SpaceQuery

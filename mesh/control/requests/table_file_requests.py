@@ -21,15 +21,15 @@ from gossamer.crdt.core.value import Value, check_key, checked_keys
 from gossamer.crdt.declared.catalog import read_catalog
 from gossamer.crdt.export.capture import estimate_entries
 from gossamer.crdt.table_files.items import exported_records, whole_records
+from gossamer.crdt.tables.api.rows import Rows
+from gossamer.crdt.tables.api.unique import Constraint, Fields, constraints_of
 from gossamer.crdt.tables.declared_names import CATALOG
 from gossamer.crdt.tables.flat import plain_records
 from gossamer.crdt.tables.item_marks import watch_defaults
 from gossamer.crdt.tables.outlined_model import outlined_model
 from gossamer.crdt.tables.reading import ABSENT, ids_in, maps_of
-from gossamer.crdt.tables.rows import Rows
 from gossamer.crdt.tables.shape import ItemDefault
 from gossamer.crdt.tables.trash import records_with_trash, trashed_ids
-from gossamer.crdt.tables.unique import Constraint, Fields, constraints_of
 from gossamer.crdt.tables.zones import ZoneCheck
 from gossamer.crdt.types.map import MapStore
 from gossamer.mesh.base.error_values import EXPECTED

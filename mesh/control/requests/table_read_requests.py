@@ -13,13 +13,13 @@ import msgspec
 
 from gossamer.crdt import Document, InvalidValue
 from gossamer.crdt.core.value import INT_MAX, INT_MIN, Value, check_key
+from gossamer.crdt.tables.api.rows import Rows
 from gossamer.crdt.tables.columns import stored_columns
 from gossamer.crdt.tables.flat import READ_TOGETHER, plain_records
 from gossamer.crdt.tables.listing import PAGE_ROWS, Page, Row, pack_record, unpack_record
 from gossamer.crdt.tables.model import stored_form
 from gossamer.crdt.tables.query import Query, Range
 from gossamer.crdt.tables.reading import ABSENT
-from gossamer.crdt.tables.rows import Rows
 from gossamer.crdt.tables.searches import START, Changes, Fetch, Found, Position, Search
 from gossamer.mesh.control.requests.state_requests import Key
 from gossamer.mesh.control.requests.table_requests import (
@@ -199,7 +199,7 @@ class Scan(SearchRequest, ControlStream, frozen=True, tag="table-scan"):
     is_new = True
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
-        from gossamer.crdt.tables import statement_run
+        from gossamer.crdt.mirror import statement_run
 
         async with self.table.opened(node) as space:
             await self.prepare(node, space)

@@ -20,13 +20,13 @@ from msgspec import Meta
 from gossamer.crdt import Document, InvalidValue
 from gossamer.crdt.core.marks import is_reserved
 from gossamer.crdt.core.value import Value
+from gossamer.crdt.tables.api.rows import Rows, View
+from gossamer.crdt.tables.api.unique import Constraint, Fields, constraints_of
 from gossamer.crdt.tables.change import PlainChange
 from gossamer.crdt.tables.edits import sources_of
 from gossamer.crdt.tables.outlined_model import OutlinedModel, outlined_model
 from gossamer.crdt.tables.reading import ABSENT
-from gossamer.crdt.tables.rows import Rows, View
 from gossamer.crdt.tables.trash import check_time
-from gossamer.crdt.tables.unique import Constraint, Fields, constraints_of
 from gossamer.mesh.base.errors import AnswerLost, SpaceNotReady
 from gossamer.mesh.base.write_id import ReceiptExpired, WriteId
 from gossamer.mesh.control.requests.state_requests import Key

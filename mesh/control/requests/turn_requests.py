@@ -14,10 +14,10 @@ from gossamer.crdt import Document
 from gossamer.crdt.core.hlc import LOGICAL_BITS
 from gossamer.crdt.core.root_errors import TryAgain
 from gossamer.crdt.core.value import Value, canonical
+from gossamer.crdt.tables.api.rows import Rows
 from gossamer.crdt.tables.flat import plain_record
 from gossamer.crdt.tables.listing import pack_record
 from gossamer.crdt.tables.reading import ABSENT
-from gossamer.crdt.tables.rows import Rows
 from gossamer.mesh.base.errors import SpaceReadOnly
 from gossamer.mesh.base.waits import wait_for_event
 from gossamer.mesh.control.requests.state_requests import Key

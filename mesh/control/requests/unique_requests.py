@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, cast
 import msgspec
 
 from gossamer.crdt.core.errors import Duplicate
-from gossamer.crdt.tables.rows import Rows
-from gossamer.crdt.tables.unique import Constraint, Fields
+from gossamer.crdt.tables.api.rows import Rows
+from gossamer.crdt.tables.api.unique import Constraint, Fields
 from gossamer.mesh.control.requests.state_requests import SpaceQuery
 from gossamer.mesh.control.requests.table_read_requests import TableRead
 from gossamer.mesh.control.requests.table_requests import Plain, TableWrite, has_space, opened

@@ -26,7 +26,7 @@ from gossamer.transport.system import at_fork
 from gossamer.transport.system.private_files import create_private, make_private_folder
 
 if TYPE_CHECKING:
-    from gossamer.crdt.tables.mirror_database import Connection
+    from gossamer.crdt.mirror.mirror_database import Connection
 
 FOLDER = "indexes"
 MODELS = "models"
@@ -65,7 +65,7 @@ class IndexFiles:
 
     def connect(self, cache_bytes: int) -> Connection:
         """Open or create the mirror."""
-        from gossamer.crdt.tables.mirror_database import FILE_OPTIONS, Connection
+        from gossamer.crdt.mirror.mirror_database import FILE_OPTIONS, Connection
 
         if not self.mirror.exists():
             self.make_folder()
@@ -170,7 +170,7 @@ class IndexFiles:
 
 
 def _connect_existing(database: Path, mode: str, **options: Any) -> Connection:
-    from gossamer.crdt.tables.mirror_database import Connection
+    from gossamer.crdt.mirror.mirror_database import Connection
 
     connection = Connection(uri_of(database, mode), uri=True, **options)
     _register(connection, database)

@@ -11,8 +11,8 @@ from weakref import WeakSet
 import msgspec
 
 from gossamer.crdt.core.errors import InvalidValue
-from gossamer.crdt.tables.lookup import Catalog
-from gossamer.crdt.tables.mirror_database import CATALOG, Connection, Failure, read_notes
+from gossamer.crdt.mirror.lookup import Catalog
+from gossamer.crdt.mirror.mirror_database import CATALOG, Connection, Failure, read_notes
 from gossamer.crdt.tables.searches import NotCurrent
 from gossamer.mesh.state.disk.fork_gate import WAIT_S
 from gossamer.mesh.state.disk.index_files import IndexFiles, intact_identity

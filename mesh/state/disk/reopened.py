@@ -16,7 +16,7 @@ from gossamer.mesh.state.disk.fork_gate import WAIT_S
 from gossamer.transport.system import at_fork
 
 if TYPE_CHECKING:
-    from gossamer.crdt.tables.mirror_database import Connection
+    from gossamer.crdt.mirror.mirror_database import Connection
 
 _ALL: WeakSet[Reopened] = WeakSet()
 _CHANGING = threading.RLock()  # a fork holds it

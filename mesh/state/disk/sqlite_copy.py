@@ -11,10 +11,10 @@ from pathlib import Path
 
 import msgspec
 
+from gossamer.crdt.mirror.mirror_database import Snapshot, placeholders, quoted
+from gossamer.crdt.mirror.sql_tables import ID_COLUMN, Column
+from gossamer.crdt.mirror.statement_run import SqlTable, read_table
 from gossamer.crdt.tables.cells import Cell
-from gossamer.crdt.tables.mirror_database import Snapshot, placeholders, quoted
-from gossamer.crdt.tables.sql_tables import ID_COLUMN, Column
-from gossamer.crdt.tables.statement_run import SqlTable, read_table
 from gossamer.mesh.base.callbacks import log
 from gossamer.mesh.state.disk.fork_gate import GATE
 from gossamer.transport.runtime.process_forks import keep

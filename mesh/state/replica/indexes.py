@@ -35,8 +35,8 @@ from gossamer.transport.base import MILLISECOND, StorageFault, Thread, Timer
 from gossamer.transport.system import at_fork
 
 if TYPE_CHECKING:
-    from gossamer.crdt.tables.index import Index
-    from gossamer.crdt.tables.mirror import Mirror
+    from gossamer.crdt.mirror.index import Index
+    from gossamer.crdt.mirror.mirror import Mirror
     from gossamer.mesh.state.replica.sql_publisher import SqlPublisher
     from gossamer.mesh.state.replica.statements import Statements
 
@@ -47,7 +47,7 @@ CACHE_SHARE = 4  # SQLite's cache for the mirror of one space is `cache_bytes_ma
 
 
 def _copy_keys_for_child() -> None:
-    if (views := sys.modules.get("gossamer.crdt.tables.ids_view")) is not None:  # else no table has returned its keys
+    if (views := sys.modules.get("gossamer.crdt.mirror.ids_view")) is not None:  # else no table has returned its keys
         views.detach_all()
 
 
@@ -282,7 +282,7 @@ class Indexes:
 
     def _open_file(self, mirror: Mirror[Index]) -> None:
         """Move the mirror from memory to its file. A damaged file is replaced."""
-        from gossamer.crdt.tables.mirror_database import Failure
+        from gossamer.crdt.mirror.mirror_database import Failure
 
         files = self._files
         assert files is not None
@@ -301,7 +301,7 @@ class Indexes:
         """Keep the rows of a large table across restarts, if this node has a disk."""
         if index.is_saved or not self._may_use_file:
             return
-        from gossamer.crdt.tables.mirror_database import Failure
+        from gossamer.crdt.mirror.mirror_database import Failure
 
         self._mirror = index.mirror
         if not index.mirror.is_in_file:
@@ -440,7 +440,7 @@ def _holds_up_statements(index: Index) -> bool:
 
 
 def _create_index(index: Index) -> None:
-    from gossamer.crdt.tables.mirror_database import Failure
+    from gossamer.crdt.mirror.mirror_database import Failure
 
     with suppress(Failure):  # the mirror is closed then, and the next turns build it again
         index.create_index()

@@ -16,7 +16,7 @@ from gossamer.transport.bounded_dict import BoundedDict
 from gossamer.transport.tasks import start_later
 
 if TYPE_CHECKING:
-    from gossamer.crdt.tables.sql_results import SqlResult
+    from gossamer.crdt.mirror.sql_results import SqlResult
 
 PAUSE_NS_MIN = 20 * MILLISECOND  # between two runs of a live query, so that a burst of writes shares one
 PAUSE_NS_MAX = SECOND

@@ -14,8 +14,8 @@ from gossamer.transport.base import Env
 
 if TYPE_CHECKING:
     from gossamer.crdt import Document
-    from gossamer.crdt.tables.index import Index
-    from gossamer.crdt.tables.mirror import Mirror
+    from gossamer.crdt.mirror.index import Index
+    from gossamer.crdt.mirror.mirror import Mirror
 
 # Publishing adds a third to the cost of a small write, and the node cannot see whether anybody reads the rows. After
 # this many writes it waits for a reader to ask again, which costs about as much as one write.

@@ -21,8 +21,8 @@ from typing import TypeVar
 import msgspec
 
 from gossamer.crdt.declared.derived_database import DerivedDatabase, Step, prepare
-from gossamer.crdt.tables.index import index_of
-from gossamer.crdt.tables.mirror_database import Connection
+from gossamer.crdt.mirror.index import index_of
+from gossamer.crdt.mirror.mirror_database import Connection
 from gossamer.mesh.base.callbacks import log
 from gossamer.mesh.base.errors import Closed
 from gossamer.mesh.base.pinned_path import file_identity

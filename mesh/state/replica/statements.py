@@ -18,12 +18,12 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.marks import is_reserved
+from gossamer.crdt.mirror.index import Index
+from gossamer.crdt.mirror.sql_tables import TableModel, columns_of, parameter_cells, stored_tables
+from gossamer.crdt.tables.api.rows import Rows
 from gossamer.crdt.tables.cells import Cell
 from gossamer.crdt.tables.declared_names import was_declared
-from gossamer.crdt.tables.index import Index
-from gossamer.crdt.tables.rows import Rows
 from gossamer.crdt.tables.searches import NotCurrent
-from gossamer.crdt.tables.sql_tables import TableModel, columns_of, parameter_cells, stored_tables
 from gossamer.crdt.types.map import MapStore
 from gossamer.mesh.base.errors import Closed, TransactionSpansAwait
 from gossamer.mesh.base.reader import Readers
@@ -40,10 +40,10 @@ from gossamer.transport.bounded_dict import BoundedDict
 
 # These load SQLite, which a program that only opens a table does not need yet.
 if TYPE_CHECKING:
-    from gossamer.crdt.tables.mirror_database import Snapshot
-    from gossamer.crdt.tables.sql_results import SqlResult
-    from gossamer.crdt.tables.statement import Checked
-    from gossamer.crdt.tables.statement_run import SqlTable
+    from gossamer.crdt.mirror.mirror_database import Snapshot
+    from gossamer.crdt.mirror.sql_results import SqlResult
+    from gossamer.crdt.mirror.statement import Checked
+    from gossamer.crdt.mirror.statement_run import SqlTable
     from gossamer.crdt.tables.table_reader import Overlay
     from gossamer.mesh.state.disk.sqlite_copy import CopyPlan
 
@@ -77,7 +77,7 @@ class Request:
     @classmethod
     def of(cls, text: str, parameters: Sequence[Any], models: Callable[[], Mapping[str, TableModel]]) -> Request:
         """Convert the parameters like columns. Raises ``InvalidValue``."""
-        from gossamer.crdt.tables.statement import STATEMENT_BYTES_MAX
+        from gossamer.crdt.mirror.statement import STATEMENT_BYTES_MAX
 
         if not isinstance(text, str):
             raise InvalidValue(f"a statement must be a string, got {type(text).__name__}")
@@ -197,7 +197,7 @@ class Statements:
         *,
         is_repeat: bool = False,
     ) -> SqlResult:
-        from gossamer.crdt.tables.sql_results import SqlResult
+        from gossamer.crdt.mirror.sql_results import SqlResult
 
         async def attempt() -> SqlResult:
             job = _Job(is_repeat=is_repeat)
@@ -236,8 +236,8 @@ class Statements:
         self, opened: Mapping[str, TableModel]
     ) -> AsyncGenerator[CopyPlan | tuple[str, list[tuple[Cell, ...]]], None]:
         """For a client that has ``opened`` these tables: yield the plan of a copy, and then its rows in batches."""
-        from gossamer.crdt.tables.statement import MirrorClosed, MirrorDamaged
-        from gossamer.crdt.tables.statement_run import read_table
+        from gossamer.crdt.mirror.statement import MirrorClosed, MirrorDamaged
+        from gossamer.crdt.mirror.statement_run import read_table
 
         job = _Job(is_repeat=True)  # so that slow clients leave a slot to statements
         job.outcome.cancel()  # it has no thread
@@ -269,7 +269,7 @@ class Statements:
         self, job: _Job, opened: Mapping[str, TableModel]
     ) -> tuple[CopyPlan, list[Index], dict[str, SqlTable]]:
         """Give ``job`` a slot and a snapshot of all tables."""
-        from gossamer.crdt.tables.statement_run import count_unfit_cells
+        from gossamer.crdt.mirror.statement_run import count_unfit_cells
         from gossamer.mesh.state.disk.sqlite_copy import CopiedTable, CopyPlan
 
         while True:
@@ -297,7 +297,7 @@ class Statements:
 
     def _all_tables(self, opened: Mapping[str, TableModel]) -> dict[str, TableModel]:
         """Return the ``opened`` tables and the stored ones. Raises ``InvalidValue`` if a copy would lack one."""
-        from gossamer.crdt.tables.statement import unreadable_tables
+        from gossamer.crdt.mirror.statement import unreadable_tables
         from gossamer.mesh.state.disk.sqlite_copy import listed
 
         self._require_committed()
@@ -319,7 +319,7 @@ class Statements:
     # -- steps of both -------------------------------------------------------------------------------------------------
 
     async def _retry_after_damage(self, attempt: Callable[[], Awaitable[T]]) -> T:
-        from gossamer.crdt.tables.statement import MirrorClosed, MirrorDamaged
+        from gossamer.crdt.mirror.statement import MirrorClosed, MirrorDamaged
 
         was_damaged = False
         for _ in range(ATTEMPTS_MAX):
@@ -347,7 +347,7 @@ class Statements:
         overlays: Mapping[str, Overlay],
     ) -> tuple[list[Index], dict[str, SqlTable], dict[str, int]]:
         """Give ``job`` a slot and a snapshot. Returns the tables' indexes, views and numbers of unfit rows."""
-        from gossamer.crdt.tables.statement_run import snapshot_of
+        from gossamer.crdt.mirror.statement_run import snapshot_of
 
         indexes = await self._take_slot_when_ready(job, tables)
         try:
@@ -370,7 +370,7 @@ class Statements:
 
     async def _check(self, request: Request) -> tuple[Checked, dict[str, TableModel]]:
         """Return the compiled statement, and the models of the tables that it reads."""
-        from gossamer.crdt.tables.statement import check
+        from gossamer.crdt.mirror.statement import check
 
         self._require_committed()
         models = dict(request.models())
@@ -483,7 +483,7 @@ class Statements:
         job.timer = self._env.call_at(min(due_ns, deadline_ns), partial(self._enforce_limits, job, deadline_ns))
 
     def _execute(self, job: _Job, views: dict[str, SqlTable], checked: Checked, parameters: Sequence[Cell]) -> Any:
-        from gossamer.crdt.tables.statement_run import PROGRESS_STEPS, run
+        from gossamer.crdt.mirror.statement_run import PROGRESS_STEPS, run
 
         began_ns = self._env.mono()
         steps = 0
@@ -521,7 +521,7 @@ def _identity(text: str, parameters: int, models: Mapping[str, TableModel]) -> o
 @cache
 def _short_statements() -> Any:
     """An import statement would take a tenth of the time of a short statement."""
-    return import_module("gossamer.crdt.tables.short_statements")
+    return import_module("gossamer.crdt.mirror.short_statements")
 
 
 def fields_of(models: Mapping[str, TableModel]) -> dict[str, tuple[str, ...]]:

@@ -9,11 +9,11 @@ import msgspec
 
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.document import Document
+from gossamer.crdt.mirror.sql_tables import TableModel
+from gossamer.crdt.tables.api.unique import CONSTRAINTS_MAX, Constraint, Fields
 from gossamer.crdt.tables.declared_names import CATALOG, has_declarations, was_declared
 from gossamer.crdt.tables.described_model import outlined
 from gossamer.crdt.tables.outlined_model import outlined_model
-from gossamer.crdt.tables.sql_tables import TableModel
-from gossamer.crdt.tables.unique import CONSTRAINTS_MAX, Constraint, Fields
 from gossamer.mesh.base.callbacks import log
 from gossamer.mesh.state.disk.index_files import IndexFiles
 from gossamer.transport.base import SECOND, Env, Timer

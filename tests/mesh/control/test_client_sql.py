@@ -13,7 +13,7 @@ from random import Random
 import pytest
 
 from gossamer import Client, Closed, InvalidValue, MeshUnreachable, Node, NodeConfig, SpaceNotReady, StateConfig
-from gossamer.crdt.tables import statement_run
+from gossamer.crdt.mirror import statement_run
 from gossamer.mesh.control.client.connection import TRIES_MAX
 from gossamer.mesh.control.requests import sql_requests
 from gossamer.mesh.control.session import Channel

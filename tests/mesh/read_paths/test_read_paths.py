@@ -12,7 +12,7 @@ import pytest
 
 from gossamer import Client, ControlSocket, Node
 from gossamer.crdt import Document
-from gossamer.crdt.tables.index_models import MODELS_MAX
+from gossamer.crdt.mirror.index_models import MODELS_MAX
 from gossamer.mesh.control.errors import ControlError
 from gossamer.mesh.control.machine.connection import Client as Control
 from gossamer.mesh.core.compaction import CompactionExtension

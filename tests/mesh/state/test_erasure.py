@@ -19,7 +19,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from gossamer import ControlSocket, Node, StorageFault, Text
-from gossamer.crdt.tables import statement_run
+from gossamer.crdt.mirror import statement_run
 from gossamer.mesh.core.compaction import CompactionExtension
 from gossamer.mesh.state.disk.space_budget import SpaceBudget
 from gossamer.mesh.trust.admin_key import AdminKey

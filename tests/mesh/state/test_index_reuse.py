@@ -14,7 +14,7 @@ import pytest
 
 from gossamer import InvalidValue, Range
 from gossamer.crdt import Document
-from gossamer.crdt.tables.index import mirror_of
+from gossamer.crdt.mirror.index import mirror_of
 from tests.mesh.state.test_large_tables import SEEDS, Sale, node_in, read_ids, settled, some_sales, state_of
 from tests.mesh.state.test_sql_properties import copy_at_rest
 

@@ -15,7 +15,7 @@ import pytest
 from gossamer import Node, NodeConfig, Range, StateConfig, StorageFault
 from gossamer.crdt import Counter
 from gossamer.crdt.engine.paging import blocks_in
-from gossamer.crdt.tables import index as indexes
+from gossamer.crdt.mirror import index as indexes
 from gossamer.mesh.protocol.facts import PeerMisbehaved, StateDamaged
 from gossamer.mesh.state.base import records
 from gossamer.sim import World, converged

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from gossamer import InvalidValue
-from gossamer.crdt.tables import statement_run
+from gossamer.crdt.mirror import statement_run
 from gossamer.sim import World
 from gossamer.transport.base import SECOND
 from tests import inside

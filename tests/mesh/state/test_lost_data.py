@@ -430,7 +430,7 @@ async def test_the_background_scrub_corrects_an_index_and_finds_a_damaged_record
 
 
 async def test_the_file_of_an_index_shrinks_when_its_table_is_cleared(tmp_path, monkeypatch):
-    monkeypatch.setattr("gossamer.crdt.tables.mirror_table.LOGGED_MAX", 20)  # the log keeps that many ids
+    monkeypatch.setattr("gossamer.crdt.mirror.mirror_table.LOGGED_MAX", 20)  # the log keeps that many ids
 
     def size():
         return sum(file.stat().st_size for file in tmp_path.glob("indexes/*/*"))

@@ -19,11 +19,11 @@ import pytest
 
 from gossamer import Closed, InvalidValue, Node, NodeConfig, StateConfig, TransactionSpansAwait
 from gossamer.crdt import Counter
-from gossamer.crdt.tables.index_models import MODELS_MAX
+from gossamer.crdt.mirror.index_models import MODELS_MAX
+from gossamer.crdt.mirror.sql_tables import TableModel
 from gossamer.crdt.tables.model import model_of
 from gossamer.crdt.tables.outline import outline_of
 from gossamer.crdt.tables.outlined_model import outlined_model
-from gossamer.crdt.tables.sql_tables import TableModel
 from gossamer.sim import World
 from tests import inside
 from tests.mesh.cli.fake_node import eventually
@@ -346,7 +346,7 @@ async def test_a_statement_neither_writes_nor_reads_beyond_its_tables(tmp_path, 
 
 
 async def test_a_huge_result_is_refused(node, monkeypatch):
-    monkeypatch.setattr("gossamer.crdt.tables.statement_run.ROWS_MAX", 50)
+    monkeypatch.setattr("gossamer.crdt.mirror.statement_run.ROWS_MAX", 50)
     assert len(await node.sql(ENDLESS + "SELECT i FROM n LIMIT 50")) == 50
     wide = ", ".join(f"zeroblob(16e6) AS c{number}" for number in range(1000))
     for statement, text in [
@@ -388,7 +388,7 @@ async def test_writes_queries_and_other_statements_continue_beside_an_endless_on
 
 
 async def test_statements_that_overlap_each_see_the_writes_before_them(any_node, monkeypatch):
-    monkeypatch.setattr("gossamer.crdt.tables.mirror_database.BACKLOG_BYTES_MAX", 2000)
+    monkeypatch.setattr("gossamer.crdt.mirror.mirror_database.BACKLOG_BYTES_MAX", 2000)
     sales = sales_in(any_node.space())
     rng = Random(1)
 

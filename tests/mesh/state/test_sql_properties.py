@@ -14,7 +14,7 @@ from typing import Annotated
 import pytest
 
 from gossamer.crdt import Counter, Range
-from gossamer.crdt.tables.index import mirror_of
+from gossamer.crdt.mirror.index import mirror_of
 from gossamer.sim import World, converged
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.state.test_large_tables import CONFIG, node_in, state_of

@@ -13,18 +13,18 @@ import msgspec
 
 from gossamer.crdt import Document
 from gossamer.crdt.core.marks import DEFAULT_MARKS
+from gossamer.crdt.mirror.index import Index
+from gossamer.crdt.mirror.sql_tables import TableModel, columns_of, stored_tables
+from gossamer.crdt.tables.api.rows import Rows
 from gossamer.crdt.tables.cells import cell_of
 from gossamer.crdt.tables.described_model import outlined
 from gossamer.crdt.tables.flat import plain_records
-from gossamer.crdt.tables.index import Index
 from gossamer.crdt.tables.listing import unpack_record
 from gossamer.crdt.tables.model import Model
 from gossamer.crdt.tables.outline import outline_of
 from gossamer.crdt.tables.query import Query
 from gossamer.crdt.tables.reading import ABSENT, ids_in
-from gossamer.crdt.tables.rows import Rows
 from gossamer.crdt.tables.searches import Found, Search
-from gossamer.crdt.tables.sql_tables import TableModel, columns_of, stored_tables
 from gossamer.crdt.types.map import MapStore
 from gossamer.mesh.base.excerpts import MORE, excerpt
 from gossamer.mesh.control.requests.sql_requests import SqlQuery

@@ -6,8 +6,8 @@ from gossamer.crdt.core.blocks import unshared
 from gossamer.crdt.core.marks import DEFAULT_MARKS
 from gossamer.crdt.core.paged import blocks_of, keys_in_memory
 from gossamer.crdt.engine.writer import DocumentWriter
-from gossamer.crdt.tables.index_backlog import Positions, joined_ranges
-from gossamer.crdt.tables.index_notes import Blocks
+from gossamer.crdt.mirror.index_backlog import Positions, joined_ranges
+from gossamer.crdt.mirror.index_notes import Blocks
 from gossamer.crdt.tables.reading import maps_of
 from gossamer.crdt.types.map import MapStore
 

@@ -26,25 +26,25 @@ from gossamer.crdt.core.blocks import position_of
 from gossamer.crdt.core.value import Value
 from gossamer.crdt.engine.paging import is_large
 from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.mirror.index_backlog import Backlog, Positions
+from gossamer.crdt.mirror.index_models import IndexModels
+from gossamer.crdt.mirror.index_notes import Blocks, IndexNotes
+from gossamer.crdt.mirror.mirror import Mirror
+from gossamer.crdt.mirror.table_blocks import differing_ranges, ids_in_memory, table_blocks
 from gossamer.crdt.tables.audit import Audit
 from gossamer.crdt.tables.flat import READ_TOGETHER, plain_records, stored_ids
-from gossamer.crdt.tables.index_backlog import Backlog, Positions
-from gossamer.crdt.tables.index_models import IndexModels
-from gossamer.crdt.tables.index_notes import Blocks, IndexNotes
 from gossamer.crdt.tables.item_marks import watch_defaults
-from gossamer.crdt.tables.mirror import Mirror
 from gossamer.crdt.tables.model import Model
 from gossamer.crdt.tables.outlined_model import OutlinedModel
 from gossamer.crdt.tables.reading import ABSENT, ids_in, maps_of
 from gossamer.crdt.tables.searches import Found, NotCurrent, Request, Search, Steps, run_steps
-from gossamer.crdt.tables.table_blocks import differing_ranges, ids_in_memory, table_blocks
 from gossamer.crdt.tables.unfit import UnfitLog
 
 if TYPE_CHECKING:
-    from gossamer.crdt.tables.ids_view import IdsView
-    from gossamer.crdt.tables.lookup import Lookup
-    from gossamer.crdt.tables.mirror_database import Snapshot
-    from gossamer.crdt.tables.mirror_table import Layout, MirrorTable
+    from gossamer.crdt.mirror.ids_view import IdsView
+    from gossamer.crdt.mirror.lookup import Lookup
+    from gossamer.crdt.mirror.mirror_database import Snapshot
+    from gossamer.crdt.mirror.mirror_table import Layout, MirrorTable
     from gossamer.crdt.tables.table_reader import TableReader
 
 T = TypeVar("T")
@@ -296,7 +296,7 @@ class Index:
         return table
 
     def _new_table(self) -> MirrorTable:
-        from gossamer.crdt.tables.mirror_table import MirrorTable
+        from gossamer.crdt.mirror.mirror_table import MirrorTable
 
         columns, _ = self._models.take_columns()
         affinities: list[str] = [column.affinity for column in columns.values()]
@@ -404,7 +404,7 @@ class Index:
         layout = self.table.layout
         lookup = self._lookups.get(model)
         if lookup is None or lookup.layout is not layout:
-            from gossamer.crdt.tables.lookup import Lookup
+            from gossamer.crdt.mirror.lookup import Lookup
 
             lookup = self._lookups[model] = Lookup(layout, model)
         return lookup
@@ -414,7 +414,7 @@ class Index:
 
     def ids(self, doc: DocumentWriter) -> KeysView[str]:
         """The ids of all records in their order. The result does not follow later changes."""
-        from gossamer.crdt.tables.ids_view import FIRST_IDS, IdsView
+        from gossamer.crdt.mirror.ids_view import FIRST_IDS, IdsView
 
         def view_of(table: MirrorTable) -> KeysView[str]:
             if table.counts.rows <= FIRST_IDS:
@@ -543,7 +543,7 @@ class Index:
 
         Queries do not wait for this check, and use the unchecked rows meanwhile.
         """
-        from gossamer.crdt.tables.mirror_database import Failure
+        from gossamer.crdt.mirror.mirror_database import Failure
 
         with self.mirror.lock:
             if not self.has_unchecked:

@@ -17,8 +17,8 @@ from typing import Any, Literal, NamedTuple
 
 import msgspec
 
+from gossamer.crdt.mirror.sql_tokens import Replacement, Token, tokens_of
 from gossamer.crdt.tables.cells import Cell, cell_of, json_bytes
-from gossamer.crdt.tables.sql_tokens import Replacement, Token, tokens_of
 
 STATEMENTS_CACHED = 128
 

@@ -6,17 +6,17 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.mirror.lookup import Lookup
+from gossamer.crdt.mirror.mirror_database import Connection
+from gossamer.crdt.mirror.sql_results import shaped_rows
+from gossamer.crdt.mirror.sql_tables import TableModel
+from gossamer.crdt.mirror.statement import Checked
+from gossamer.crdt.mirror.statement_run import SqlTable, run_short, sql_table
 from gossamer.crdt.tables.audit import Audit
 from gossamer.crdt.tables.cells import Cell
 from gossamer.crdt.tables.described_model import described
-from gossamer.crdt.tables.lookup import Lookup
-from gossamer.crdt.tables.mirror_database import Connection
 from gossamer.crdt.tables.model import Model
 from gossamer.crdt.tables.searches import NotCurrent, Request, run_steps
-from gossamer.crdt.tables.sql_results import shaped_rows
-from gossamer.crdt.tables.sql_tables import TableModel
-from gossamer.crdt.tables.statement import Checked
-from gossamer.crdt.tables.statement_run import SqlTable, run_short, sql_table
 from gossamer.crdt.tables.table_reader import NOTHING_WRITTEN, TableReader, Written
 
 

@@ -9,13 +9,13 @@ from typing import Any, NamedTuple
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.marks import TABLE_MARKS
 from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.mirror.sql_lists import Use, list_cell, uses_of
 from gossamer.crdt.tables.cells import Affinity, Cell, cell_of
 from gossamer.crdt.tables.columns import affinity_of
 from gossamer.crdt.tables.declared_names import CATALOG, was_declared
 from gossamer.crdt.tables.described_model import outlined
 from gossamer.crdt.tables.model import Model, PlainModel
 from gossamer.crdt.tables.outlined_model import OutlinedModel
-from gossamer.crdt.tables.sql_lists import Use, list_cell, uses_of
 from gossamer.crdt.typed.fields import TYPES_CACHED
 from gossamer.crdt.types.map import MapStore
 

@@ -21,10 +21,10 @@ import msgspec
 
 from gossamer.crdt.core.blocks import position_of
 from gossamer.crdt.core.value import Value
+from gossamer.crdt.mirror.mirror_database import PARAMETERS_MAX, Connection, MirrorDatabase, placeholders, quoted
 from gossamer.crdt.tables.cells import UTC_SUFFIX
 from gossamer.crdt.tables.columns import INEXACT, UNFIT, StoredColumn
 from gossamer.crdt.tables.listing import Row, pack_record, unpack_record
-from gossamer.crdt.tables.mirror_database import PARAMETERS_MAX, Connection, MirrorDatabase, placeholders, quoted
 from gossamer.crdt.tables.searches import Position
 
 ROWS_TOGETHER = 64  # rows that one statement inserts

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from gossamer.crdt.core.blocks import Block
-from gossamer.crdt.tables.index_backlog import Positions
-from gossamer.crdt.tables.index_models import SavedModels
+from gossamer.crdt.mirror.index_backlog import Positions
+from gossamer.crdt.mirror.index_models import SavedModels
 
 if TYPE_CHECKING:
-    from gossamer.crdt.tables.mirror_database import MirrorDatabase
-    from gossamer.crdt.tables.mirror_table import MirrorTable
+    from gossamer.crdt.mirror.mirror_database import MirrorDatabase
+    from gossamer.crdt.mirror.mirror_table import MirrorTable
 
 LOGGED_AFTER_MAX = 1024  # ids in the log after which "stale" is written anew. A restart reads their records
 
@@ -48,7 +48,7 @@ class IndexNotes:
 
     def load(self, database: MirrorDatabase, name: str, log: bytes) -> SavedRows | None:
         """Return the table ``name``, if it was saved. Raises ``Failure``, ``KeyError`` and msgspec's errors."""
-        from gossamer.crdt.tables.mirror_table import Counts, MirrorTable, Schema, changes_since
+        from gossamer.crdt.mirror.mirror_table import Counts, MirrorTable, Schema, changes_since
 
         notes = database.notes(name)
         if "schema" not in notes:

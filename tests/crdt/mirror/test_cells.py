@@ -18,9 +18,9 @@ from hypothesis import strategies as st
 
 from gossamer import register_type
 from gossamer.crdt import Document, InvalidValue, Range
+from gossamer.crdt.tables.api.rows import Rows
 from gossamer.crdt.tables.cells import cell_of, datetime_cells, is_exact
 from gossamer.crdt.tables.model import model_of
-from gossamer.crdt.tables.rows import Rows
 from tests.crdt.test_table_merges import some
 
 EDGES = [10**400, 2**53 + 1, Decimal(2**53 + 1), Decimal(2**53) + Decimal("1.5"), 2.0**53, 2**63, 2**63 - 1, 2**63 + 1]

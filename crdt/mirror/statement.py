@@ -14,12 +14,12 @@ from contextlib import closing, suppress
 from typing import Any, NamedTuple
 
 from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.mirror.mirror_database import Connection, quoted
+from gossamer.crdt.mirror.sql_functions import add_functions
+from gossamer.crdt.mirror.sql_lists import uses_of
+from gossamer.crdt.mirror.sql_tables import ID_COLUMN
+from gossamer.crdt.mirror.sql_tokens import replaced, tokens_of, with_strict_names
 from gossamer.crdt.tables.columns import FIELDS_MAX
-from gossamer.crdt.tables.mirror_database import Connection, quoted
-from gossamer.crdt.tables.sql_functions import add_functions
-from gossamer.crdt.tables.sql_lists import uses_of
-from gossamer.crdt.tables.sql_tables import ID_COLUMN
-from gossamer.crdt.tables.sql_tokens import replaced, tokens_of, with_strict_names
 
 STATEMENT_BYTES_MAX = 100_000
 VALUE_BYTES_MAX = 16 << 20

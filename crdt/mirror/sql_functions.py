@@ -7,8 +7,8 @@ import sqlite3
 from decimal import MAX_PREC, Context, Decimal
 
 from gossamer.crdt.core.normal_forms import normalize
+from gossamer.crdt.mirror.sql_lists import boxed_list, unboxed
 from gossamer.crdt.tables.cells import Cell
-from gossamer.crdt.tables.sql_lists import boxed_list, unboxed
 
 _ACCENTS = re.compile(r"[\u0300-\u036f]")  # the marks of other blocks, such as Indic vowels, are parts of letters
 _LEADING_NUMBER = re.compile(r"\s*[-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d+)?", re.ASCII)

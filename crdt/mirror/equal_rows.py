@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from itertools import chain
 
+from gossamer.crdt.mirror.mirror_database import PARAMETERS_MAX, placeholders
+from gossamer.crdt.mirror.mirror_table import MirrorTable, TableNames
 from gossamer.crdt.tables.cells import Cell
 from gossamer.crdt.tables.columns import INEXACT, UNFIT, StoredColumn
 from gossamer.crdt.tables.listing import Row
-from gossamer.crdt.tables.mirror_database import PARAMETERS_MAX, placeholders
-from gossamer.crdt.tables.mirror_table import MirrorTable, TableNames
 
 
 class EqualRows:

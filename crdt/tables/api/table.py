@@ -11,6 +11,8 @@ from typing import Any, Generic, TypeVar, overload
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.value import Value
 from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.tables.api.rows import Rows
+from gossamer.crdt.tables.api.unique import Unique, constraints_of
 from gossamer.crdt.tables.authors import is_own_write_since
 from gossamer.crdt.tables.change import FieldChange, PlainChange, RecordChange, field_changes, record_change, time_of
 from gossamer.crdt.tables.change import Record as Record
@@ -20,12 +22,10 @@ from gossamer.crdt.tables.filling import Filler
 from gossamer.crdt.tables.lost_updates import edit_refusal, overlaps_in_number
 from gossamer.crdt.tables.model import Sources, model_of
 from gossamer.crdt.tables.reading import ABSENT, StoredRecord
-from gossamer.crdt.tables.rows import Rows
 from gossamer.crdt.tables.searches import Steps
 from gossamer.crdt.tables.table_reader import TableReader
 from gossamer.crdt.tables.trash import check_time
 from gossamer.crdt.tables.unfit import query_error
-from gossamer.crdt.tables.unique import Unique, constraints_of
 from gossamer.crdt.tables.versions import reverted_versions, saved_versions
 
 Other = TypeVar("Other")

@@ -13,11 +13,11 @@ from typing import Any
 
 import msgspec
 
+from gossamer.crdt.mirror.mirror_database import PARAMETERS_MAX, Connection, placeholders
+from gossamer.crdt.mirror.mirror_table import Layout, TableNames, changes_since
 from gossamer.crdt.tables.cells import UTC_SUFFIX, Cell
 from gossamer.crdt.tables.columns import TEXT_COLUMN, UNDECIDED, UNFIT, StoredColumn, stored_columns
 from gossamer.crdt.tables.listing import NO_ROWS, Listing, Row, unpack_record
-from gossamer.crdt.tables.mirror_database import PARAMETERS_MAX, Connection, placeholders
-from gossamer.crdt.tables.mirror_table import Layout, TableNames, changes_since
 from gossamer.crdt.tables.outlined_model import OutlinedModel
 from gossamer.crdt.tables.query import Query, Range, total, zero_of
 from gossamer.crdt.tables.searches import Changes, Fetch, Found, NotCurrent, Request, Search

@@ -15,10 +15,10 @@ from types import MappingProxyType
 from typing import Any, NamedTuple, NoReturn, TypeVar
 from weakref import WeakValueDictionary
 
+from gossamer.crdt.mirror.mirror import Mirror
+from gossamer.crdt.mirror.mirror_database import Failure
+from gossamer.crdt.mirror.mirror_table import MirrorTable
 from gossamer.crdt.tables.listing import NO_ROWS, PAGE_ROWS, Listing, Page
-from gossamer.crdt.tables.mirror import Mirror
-from gossamer.crdt.tables.mirror_database import Failure
-from gossamer.crdt.tables.mirror_table import MirrorTable
 
 T = TypeVar("T")
 

@@ -12,10 +12,10 @@ from typing import Any, NamedTuple
 import msgspec
 
 from gossamer.crdt.core.errors import InvalidValue
+from gossamer.crdt.mirror.sql_tables import ID_COLUMN
 from gossamer.crdt.tables.cells import Cell
 from gossamer.crdt.tables.model import has_int_keys, stored_form
 from gossamer.crdt.tables.shape import options_at, options_of, without_none
-from gossamer.crdt.tables.sql_tables import ID_COLUMN
 from gossamer.crdt.typed.conversion import Mismatch
 from gossamer.crdt.typed.converter import converter_of
 from gossamer.crdt.typed.fields import written_key

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossamer.crdt import Document, InvalidValue
-from gossamer.crdt.tables.index import STEP_RECORDS
+from gossamer.crdt.mirror.index import STEP_RECORDS
 from tests.crdt.models import send
 from tests.crdt.test_table_merges import some
 

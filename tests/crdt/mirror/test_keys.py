@@ -12,9 +12,9 @@ import pytest
 
 from gossamer import Node
 from gossamer.crdt import Document
-from gossamer.crdt.tables.index import mirror_of
-from gossamer.crdt.tables.index_models import MODELS_MAX
-from gossamer.crdt.tables.mirror_table import MirrorTable
+from gossamer.crdt.mirror.index import mirror_of
+from gossamer.crdt.mirror.index_models import MODELS_MAX
+from gossamer.crdt.mirror.mirror_table import MirrorTable
 from tests.crdt.models import send
 
 IDS = [*map(str, range(20)), "ä", "a\0b", ""]

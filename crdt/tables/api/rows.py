@@ -18,6 +18,8 @@ from gossamer.crdt.core.value import Value, canonical, check_key, checked_keys
 from gossamer.crdt.defaults.declared import declare, would_declare
 from gossamer.crdt.defaults.marks import Keys
 from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.mirror.index import Index, index_of
+from gossamer.crdt.tables.api.unique import Claims, Constraint
 from gossamer.crdt.tables.authors import FieldAuthor, authors_of
 from gossamer.crdt.tables.creating import create_records, surely_fits
 from gossamer.crdt.tables.declared_names import has_declarations, refuse_declared
@@ -27,7 +29,6 @@ from gossamer.crdt.tables.expiry import EXPIRED_TOGETHER, earlier_ids, remove_re
 from gossamer.crdt.tables.filling import fill_field, lacks
 from gossamer.crdt.tables.flat import READ_TOGETHER, are_rows, create_rows, plain_record, plain_records
 from gossamer.crdt.tables.ignored_writes import refuse_ignored, with_lacking
-from gossamer.crdt.tables.index import Index, index_of
 from gossamer.crdt.tables.item_marks import watch_defaults
 from gossamer.crdt.tables.model import PlainModel, Sources
 from gossamer.crdt.tables.reading import ABSENT, StoredRecord, ids_in
@@ -43,7 +44,6 @@ from gossamer.crdt.tables.trash import (
     trash_records,
     undelete_record,
 )
-from gossamer.crdt.tables.unique import Claims, Constraint
 from gossamer.crdt.tables.versions import undone
 from gossamer.crdt.tables.writing import RecordWriter, delete_record, write_lacking, write_together
 from gossamer.crdt.tables.zones import check_zones

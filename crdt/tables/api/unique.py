@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, TypeAlias
 from gossamer.crdt.core.errors import Duplicate, InvalidValue
 from gossamer.crdt.core.value import Value
 from gossamer.crdt.engine.writer import DocumentWriter
+from gossamer.crdt.mirror.index import Index, index_of
 from gossamer.crdt.tables.cells import Cell
 from gossamer.crdt.tables.columns import StoredColumn, stored_columns
 from gossamer.crdt.tables.described_model import outlined
-from gossamer.crdt.tables.index import Index, index_of
 from gossamer.crdt.tables.listing import Row, unpack_record
 from gossamer.crdt.tables.model import Model, PlainModel
 from gossamer.crdt.tables.outlined_model import OutlinedModel
@@ -27,7 +27,7 @@ from gossamer.crdt.tables.spelling import meaning
 from gossamer.crdt.typed.fields import pydantic_leaf
 
 if TYPE_CHECKING:
-    from gossamer.crdt.tables.equal_rows import EqualRows
+    from gossamer.crdt.mirror.equal_rows import EqualRows
 
 Unique: TypeAlias = str | Iterable[str | Sequence[str]]  # the argument of ``table()``
 Fields: TypeAlias = tuple[str, ...]
@@ -96,7 +96,7 @@ class Constraint:
         return tuple(map(_cell_of, self.columns, values))
 
     def _search(self, doc: DocumentWriter, select: Callable[[EqualRows], Iterable[Row]]) -> Holders:
-        from gossamer.crdt.tables.equal_rows import EqualRows  # it loads SQLite, which opening a table does not need
+        from gossamer.crdt.mirror.equal_rows import EqualRows  # it loads SQLite, which opening a table does not need
 
         return self.index(doc).with_table(doc, lambda table: self._grouped(select(EqualRows(table, self.columns))))
 

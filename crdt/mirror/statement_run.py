@@ -13,19 +13,12 @@ from typing import Any, NamedTuple, TypeAlias
 
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.engine.writer import DocumentWriter
-from gossamer.crdt.tables.cells import Cell
-from gossamer.crdt.tables.columns import stored_columns
-from gossamer.crdt.tables.described_model import outlined
-from gossamer.crdt.tables.index import Index
-from gossamer.crdt.tables.listing import unpack_record
-from gossamer.crdt.tables.lookup import Lookup
-from gossamer.crdt.tables.mirror_database import Connection, Snapshot, placeholders, quoted
-from gossamer.crdt.tables.model import Model, PlainModel
-from gossamer.crdt.tables.query import Query
-from gossamer.crdt.tables.searches import Fetch, NotCurrent, Search, Steps, run_steps
-from gossamer.crdt.tables.sql_functions import add_functions
-from gossamer.crdt.tables.sql_tables import Column, TableModel, columns_of
-from gossamer.crdt.tables.statement import (
+from gossamer.crdt.mirror.index import Index
+from gossamer.crdt.mirror.lookup import Lookup
+from gossamer.crdt.mirror.mirror_database import Connection, Snapshot, placeholders, quoted
+from gossamer.crdt.mirror.sql_functions import add_functions
+from gossamer.crdt.mirror.sql_tables import Column, TableModel, columns_of
+from gossamer.crdt.mirror.statement import (
     Checked,
     MirrorClosed,
     MirrorDamaged,
@@ -34,6 +27,13 @@ from gossamer.crdt.tables.statement import (
     restrict,
     view,
 )
+from gossamer.crdt.tables.cells import Cell
+from gossamer.crdt.tables.columns import stored_columns
+from gossamer.crdt.tables.described_model import outlined
+from gossamer.crdt.tables.listing import unpack_record
+from gossamer.crdt.tables.model import Model, PlainModel
+from gossamer.crdt.tables.query import Query
+from gossamer.crdt.tables.searches import Fetch, NotCurrent, Search, Steps, run_steps
 from gossamer.crdt.tables.table_reader import Overlay, TableReader
 from gossamer.crdt.tables.unfit import query_error
 

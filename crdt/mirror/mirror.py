@@ -18,8 +18,8 @@ from gossamer.crdt.tables import host
 
 # SQLite is imported at the first query, so that a program without tables does not load it.
 if TYPE_CHECKING:
-    from gossamer.crdt.tables.mirror_database import Connection, MirrorDatabase, Snapshot
-    from gossamer.crdt.tables.mirror_table import Layout, MirrorTable
+    from gossamer.crdt.mirror.mirror_database import Connection, MirrorDatabase, Snapshot
+    from gossamer.crdt.mirror.mirror_table import Layout, MirrorTable
 
 T = TypeVar("T")
 
@@ -70,7 +70,7 @@ class Mirror(Generic[IndexT]):
     @property
     def database(self) -> MirrorDatabase:
         if self._database is None:
-            from gossamer.crdt.tables.mirror_database import Connection, MirrorDatabase
+            from gossamer.crdt.mirror.mirror_database import Connection, MirrorDatabase
 
             self._database = MirrorDatabase(Connection())
         return self._database
@@ -85,7 +85,7 @@ class Mirror(Generic[IndexT]):
             on_failure = self._on_failure
             if on_failure is None:
                 return work()
-            from gossamer.crdt.tables.mirror_database import Failure
+            from gossamer.crdt.mirror.mirror_database import Failure
 
             try:
                 return work()
@@ -139,7 +139,7 @@ class Mirror(Generic[IndexT]):
 
         Raises ``Failure``, and the mirror stays in memory then.
         """
-        from gossamer.crdt.tables.mirror_database import MirrorDatabase
+        from gossamer.crdt.mirror.mirror_database import MirrorDatabase
 
         with self.lock:
             if self._database is not None:
@@ -150,7 +150,7 @@ class Mirror(Generic[IndexT]):
 
     def move_to_memory(self) -> None:
         """Close its file, and continue with a copy of the rows. The caller must delete the file, which lacks notes."""
-        from gossamer.crdt.tables.mirror_database import Connection, Failure, MirrorDatabase
+        from gossamer.crdt.mirror.mirror_database import Connection, Failure, MirrorDatabase
 
         with self.lock:
             copy = Connection()
@@ -201,7 +201,7 @@ class Mirror(Generic[IndexT]):
 
         ``doc`` must have no open transaction.
         """
-        from gossamer.crdt.tables.mirror_database import CATALOG
+        from gossamer.crdt.mirror.mirror_database import CATALOG
 
         def publish() -> None:
             layouts = {}
@@ -232,7 +232,7 @@ class Mirror(Generic[IndexT]):
 
     def sync(self) -> None:
         """Checkpoint SQLite's write-ahead log after ``save``. This waits for the disk, so call it on a thread."""
-        from gossamer.crdt.tables.mirror_database import Failure
+        from gossamer.crdt.mirror.mirror_database import Failure
 
         # The copying needs no lock, so queries continue. Only the emptying of the log makes them wait.
         with self._file_lock, suppress(Failure):
@@ -248,7 +248,7 @@ class Mirror(Generic[IndexT]):
 
     def drop_unused(self) -> bool:
         """Delete the rows that an earlier process has left, and no index uses. Returns False if it is damaged."""
-        from gossamer.crdt.tables.mirror_database import Failure
+        from gossamer.crdt.mirror.mirror_database import Failure
 
         with self.lock:
             try:
