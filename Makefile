@@ -119,7 +119,7 @@ format: $(STAMP)
 	$(BIN)/ruff check --fix .
 
 bench: $(STAMP) $(VENV)/.bench
-	$(BIN)/python -m gossamer.bench
+	$(BIN)/python -m bench
 
 performance: $(VENV)/.bench
 	$(BIN)/python -m bench.performance

@@ -1,5 +1,4 @@
-"""The benches that need a checkout: its history, or the servers that its tests start. They are not installed."""
+"""The benchmarks, which run from a clone: ``python -m bench --help`` lists them.
 
-import gossamer.bench
-
-__path__ = [*__path__, *gossamer.bench.__path__]  # so ``python -m bench`` and ``python -m bench.NAME`` run all benches
+Each measures gossamer and a reference in turns, so their ratio holds on a busy machine too.
+"""

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 import pyrage
 
-from gossamer.bench.table import Line, show
+from bench.table import Line, show
 
 SIZES_MIB = (50, 300)
 ROUNDS = 3

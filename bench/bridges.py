@@ -23,8 +23,8 @@ from statistics import median
 from typing import Any
 
 from bench.plain_clients import BATCH, GROUP, PlainClient, PlainKafka, PlainRabbit, PlainRedis
+from bench.table import Line, show
 from gossamer import Agent, Node
-from gossamer.bench.table import Line, show
 
 RECORDS, TURNS = 100_000, 3
 TIMES = 0.5  # of the plain client's rate, at least

@@ -22,8 +22,8 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
+from bench.table import Line, show
 from gossamer import Agent, Node
-from gossamer.bench.table import Line, show
 
 ROOT = Path(__file__).parents[1]
 COMMON: dict[str, Any] = {"secret": "bench-" + "0" * 26, "listen": "127.0.0.1:0", "discovery": False}

@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from statistics import median
 
-from gossamer.bench.table import Line, show
+from bench.table import Line, show
 from tests.lan.lan import Loopback
 
 MACHINES = 3

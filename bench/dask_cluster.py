@@ -19,7 +19,7 @@ from contextlib import ExitStack, suppress
 from importlib.util import find_spec
 from pathlib import Path
 
-from gossamer.bench.table import Line, show
+from bench.table import Line, show
 from gossamer.mesh.integrations.dask.certificate import new_credentials
 from tests.lan.lan import Host, Lan, eventually
 

@@ -20,7 +20,7 @@ from statistics import median
 
 from bench.dask_cluster import Turn, start_machines
 from bench.release_tree import RELEASE, ROOT
-from gossamer.bench.table import Line, show
+from bench.table import Line, show
 from tests.lan.lan import Lan
 
 ROUNDS = 3

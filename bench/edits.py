@@ -13,7 +13,7 @@ import sys
 from pathlib import Path
 
 from bench.release_tree import RELEASE, ROOT, source_of
-from gossamer.bench.table import Line, show
+from bench.table import Line, show
 
 TURNS = 5
 SPEED_MIN = 0.8

@@ -14,7 +14,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from gossamer.bench.table import Line, show
+from bench.table import Line, show
 from tests.lan.lan import Lan
 
 FILES = 1000

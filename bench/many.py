@@ -30,8 +30,8 @@ from statistics import median
 from time import monotonic
 from typing import Any
 
+from bench.table import Line, show
 from bench.task_release import RELEASE, ROOT, SPEED_MIN
-from gossamer.bench.table import Line, show
 
 WORKER = Path(__file__).with_name("many_worker.py")
 WAYS = ("discovery", "address")

@@ -13,7 +13,7 @@ import tempfile
 from pathlib import Path
 from statistics import median
 
-from gossamer.bench.table import Line, show
+from bench.table import Line, show
 
 MIGRATIONS = 100
 TABLES = 20  # each gets one migration that creates it, and the others add indexed columns

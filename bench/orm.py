@@ -26,7 +26,7 @@ from sqlalchemy import Engine, ForeignKey, create_engine, delete, func, insert, 
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 from bench.reads import TURNS, opened, wait_until_idle
-from gossamer.bench.table import Line, show
+from bench.table import Line, show
 
 PLACES = ("host", "guest")
 CUSTOMERS = 1000

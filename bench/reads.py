@@ -28,8 +28,8 @@ from uuid import UUID
 
 from pydantic import BaseModel
 
+from bench.table import Line, show
 from gossamer import Client, Node, Range
-from gossamer.bench.table import Line, show
 
 TURNS = 5
 PLACES = ("node", "host", "guest", "join")

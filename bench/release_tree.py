@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from io import BytesIO
 from pathlib import Path
 
-from gossamer.bench.table import show
+from bench.table import show
 
 ROOT = Path(__file__).parents[1]
 RELEASE = "d6a887104"  # the commit of the previous release

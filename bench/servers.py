@@ -14,7 +14,7 @@ from contextlib import ExitStack
 from statistics import median
 
 from bench.shop import wait_for
-from gossamer.bench.table import Line, show
+from bench.table import Line, show
 from gossamer.sim import MariaDB, MongoDB, Mosquitto, Server, SimError, World
 from gossamer.sim.servers.scratch import Scratch
 from gossamer.sim.servers.server import installed

@@ -21,7 +21,7 @@ from statistics import mean, median
 from typing import Any
 from urllib.request import ProxyHandler, Request, build_opener
 
-from gossamer.bench.table import Line, show
+from bench.table import Line, show
 from gossamer.sim import swarm
 from gossamer.sim.base.errors import SimError
 from gossamer.sim.servers.postgres import find_programs

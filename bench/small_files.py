@@ -20,7 +20,7 @@ from contextlib import ExitStack, redirect_stdout
 from pathlib import Path
 from random import Random
 
-from gossamer.bench.table import Line, show
+from bench.table import Line, show
 from tests.mesh.extensions.folders.machines import Machine
 
 ROWS = ("first push and pull", "after one file has changed")

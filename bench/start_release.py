@@ -20,7 +20,7 @@ from statistics import median
 from typing import Any, NamedTuple
 
 from bench.release_tree import RELEASE, ROOT, source_of
-from gossamer.bench.table import Line, show
+from bench.table import Line, show
 
 TURNS = 5
 REST_S = 1.0  # by then discovery has loaded what it needs

@@ -19,8 +19,8 @@ from contextlib import closing, contextmanager
 from dataclasses import make_dataclass
 from typing import Any
 
+from bench.sales import METER, Sale, id_of, sale
 from gossamer import ControlSocket, Node
-from gossamer.bench.sales import METER, Sale, id_of, sale
 
 RECORDS = 30_000
 CALLS = 200

@@ -18,7 +18,7 @@ from pathlib import Path
 from statistics import median
 
 from bench.release_tree import RELEASE, ROOT, VERSION, source_of
-from gossamer.bench.table import Line, show
+from bench.table import Line, show
 
 US = "gossamer"
 ROUNDS = {"members": 5, "tables": 5, "keys": 5, "blocking": 15, "watches": 7, "command": 5}  # calls differ the most

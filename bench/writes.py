@@ -26,8 +26,8 @@ from statistics import median
 from typing import Any
 
 from bench.reads import INDEXED, TURNS, Flat, Lite, Nested, Orders, async_table, cpu_time, opened, wait_until_idle
+from bench.table import Line, show
 from gossamer import Client, InvalidValue, Node
-from gossamer.bench.table import Line, show
 
 PLACES = ("node", "host", "guest", "join", "import")
 WORKS = ("single", "async", "batch", "delete", "transaction", "processes")

@@ -2,18 +2,8 @@
 
 import os
 import sys
-from importlib import import_module
 
 from gossamer.mesh.cli import __main__ as cli
-
-
-def add_bench() -> None:
-    """Register ``gossamer bench``. The benchmarks use the public API, so ``mesh`` cannot import them."""
-    from gossamer.mesh.cli.commands.root import gossamer
-
-    summary = "Run benchmarks on this machine, and compare each result with a baseline."
-    gossamer.add_lazy("bench", summary, lambda: import_module("gossamer.bench.cli").command)
-    gossamer.list_in("Tools", "bench", before="completion")
 
 
 def fix_hash_seed() -> None:
@@ -36,7 +26,7 @@ def main() -> None:
     """The entry point of the installed package."""
     if sys.argv[1:2] == ["sim"]:
         fix_hash_seed()
-    cli.main(add_bench)
+    cli.main()
 
 
 if __name__ == "__main__":

@@ -36,8 +36,8 @@ from typing import Any, ClassVar, Self
 import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from gossamer.bench.etcd_cluster import ENVIRONMENT as ETCD_ENVIRONMENT
-from gossamer.bench.etcd_cluster import member_command
+from bench.etcd_cluster import ENVIRONMENT as ETCD_ENVIRONMENT
+from bench.etcd_cluster import member_command
 from tests.mesh.integrations.gateway.certificates import Authority, key_in_pem
 
 HOST = "127.0.0.1"
@@ -402,7 +402,7 @@ class Kafka:
 
 
 class Etcd(Server):
-    """One member. ``gossamer.bench.etcd_cluster`` starts several."""
+    """One member. ``bench.etcd_cluster`` starts several."""
 
     user = "root"
 

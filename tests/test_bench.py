@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from gossamer.bench import whole_tables
-from gossamer.bench.__main__ import BENCHES, REFERENCES, main
-from gossamer.bench.table import Line, show
+from bench import whole_tables
+from bench.__main__ import BENCHES, REFERENCES, main
+from bench.table import Line, show
 
 ROOT = Path(__file__).parent.parent
 
@@ -20,9 +20,8 @@ ROOT = Path(__file__).parent.parent
 def test_what_shows_lines_is_on_the_list_and_nothing_else_is() -> None:
     shows = {
         path.stem
-        for folder in ("bench", "gossamer/bench")
-        for path in (ROOT / folder).glob("*.py")
-        if re.search(r"from gossamer\.bench\.table import Line, .*\bshow\b", path.read_text())
+        for path in (ROOT / "bench").glob("*.py")
+        if re.search(r"from bench\.table import Line, .*\bshow\b", path.read_text())
     }
     assert shows == set(BENCHES)
 
@@ -37,11 +36,12 @@ def test_references_are_what_the_extra_installs() -> None:
 def test_a_bench_that_is_none_is_named_and_nothing_runs(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(sys, "argv", ["bench", "sim", "nothing", "--fast"])
-    assert main() == 2
+    monkeypatch.setattr(sys, "argv", ["bench", "sim", "nothing"])
+    with pytest.raises(SystemExit, match="2"):
+        main()
     told = capsys.readouterr()
     assert not told.out
-    assert "nothing, --fast" in told.err
+    assert "invalid choice: 'nothing'" in told.err
     assert all(name in told.err for name in BENCHES)
 
 

@@ -100,8 +100,6 @@ def test_the_library_is_own_code(module):
     assert is_own_code(module)
 
 
-@pytest.mark.parametrize(
-    "module", [*NAMES, "mesh.node", "gossamer_app", "gossamer.bench.tasks", "gossamer.sim.scenarios.calm", None]
-)
+@pytest.mark.parametrize("module", [*NAMES, "mesh.node", "gossamer_app", "gossamer.sim.scenarios.crash", None])
 def test_programs_are_not_own_code(module):
     assert not is_own_code(module)

@@ -575,7 +575,7 @@ def not_portable(path: Path) -> list[str]:
 
 def test_only_one_folder_knows_the_operating_system() -> None:
     checked = {*sources("crdt/*", "transport/*", "mesh/*", "gossamer/*")}
-    checked -= {*sources("transport/system/*", "gossamer/bench/*")}
+    checked -= {*sources("transport/system/*")}
     wrong = [place for path in sorted(checked) for place in not_portable(path)]
     assert not wrong, "move these to transport/system:\n" + "\n".join(wrong)
 
@@ -622,7 +622,7 @@ def introspects(path: Path) -> bool:
 
 
 def test_only_the_listed_files_read_frames_source_bytecode_or_reference_counts() -> None:
-    checked = {*sources("crdt/*", "transport/*", "mesh/*", "gossamer/*")} - {*sources("gossamer/bench/*")}
+    checked = {*sources("crdt/*", "transport/*", "mesh/*", "gossamer/*")}
     assert {path.relative_to(ROOT).as_posix() for path in checked if introspects(path)} == {*INTROSPECTING}
 
 

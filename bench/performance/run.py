@@ -16,13 +16,12 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 SAVED = Path(__file__).with_name("run.json")
 US = "gossamer"
-PACKAGED = (
+ARGUMENTS = (
     "discovery", "broadcast", "replication", "join", "messages", "agents", "letters", "tasks", "consensus",
     "crdt rates states", "tables", "tables --large", "shared_folder", "embedded registers", "sim",
-    "size --plots docs/reference/plots", "idle",
+    "size --plots docs/reference/plots", "idle", "reads 100000", "writes", "orm guest", "commands", "cluster",
 )  # fmt: skip
-UNPACKAGED = ("reads 100000", "writes", "orm guest", "commands", "cluster")
-BENCHES = (*(f"gossamer.bench.{bench}" for bench in PACKAGED), *(f"bench.{bench}" for bench in UNPACKAGED))
+BENCHES = tuple(f"bench.{bench}" for bench in ARGUMENTS)
 LIBRARIES = ("eclipse-zenoh", "pyzmq", "ray", "dbos", "temporalio", "pycrdt", "loro", "simloop", "sqlalchemy", "pandas")
 SERVERS = ("etcd", "nats-server", "temporal")
 LOAD_MAX = 0.5

@@ -7,7 +7,6 @@ from typing import Any
 
 import click
 
-from gossamer.__main__ import add_bench
 from gossamer.mesh.cli.commands.root import gossamer
 from gossamer.mesh.cli.config.command import MemberCommand
 
@@ -17,7 +16,6 @@ PLACEHOLDER = "*`make docs` generates"
 def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
     if page.file.src_uri != "reference/commands.md":
         return markdown
-    add_bench()
     root = click.Context(gossamer, info_name="gossamer", terminal_width=80, **gossamer.context_settings)
     return markdown[: markdown.index(PLACEHOLDER)] + "\n\n".join(_described(root, level=1))
 

@@ -8,8 +8,8 @@ from types import FrameType
 def is_own_code(where: str | FrameType | None) -> bool:
     """Whether the module of that name, or the code that runs in that frame, is part of gossamer.
 
-    Benchmarks and built-in scenarios are not. They are installed with gossamer, but use it as any program does.
+    Built-in scenarios are not. They are installed with gossamer, but use it as any program does.
     """
     module = where.f_globals.get("__name__") if isinstance(where, FrameType) else where
     package, *inner = str(module).split(".")
-    return package == "gossamer" and inner[:1] != ["bench"] and "scenarios" not in inner
+    return package == "gossamer" and "scenarios" not in inner

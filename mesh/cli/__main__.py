@@ -9,7 +9,6 @@ import errno
 import os
 import signal
 import sys
-from collections.abc import Callable
 
 # Exit codes. 3 means that no node runs: see ``errors.NoNode``.
 OK = 0
@@ -62,7 +61,7 @@ def _run(arguments: list[str] | None) -> int:
     try:
         code = gossamer.main(arguments, prog_name="gossamer", standalone_mode=False, windows_expand_args=False)
         return code if isinstance(code, int) else OK
-    except getattr(click.exceptions, "NoArgsIsHelpError", ()) as help_wanted:  # up to click 8.1 it is printed already
+    except click.exceptions.NoArgsIsHelpError as help_wanted:
         click.echo(help_wanted.format_message())
         return OK
     except click.ClickException as wrong:
@@ -88,14 +87,12 @@ def _prepare_streams() -> None:
         setattr(sys, name, stream)
 
 
-def main(add_commands: Callable[[], None] | None = None) -> None:
-    """Run the command of this process, and exit. ``add_commands`` is for packages that ``mesh`` does not know."""
+def main() -> None:
+    """Run the command of this process, and exit."""
     if os.getpid() == 1:  # in a container: the kernel gives process 1 no signal that it has no handler for
         signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))
     try:
         _prepare_streams()
-        if add_commands is not None:
-            add_commands()
         code = run()
     except KeyboardInterrupt:  # while it was still being imported
         code = INTERRUPTED

@@ -11,8 +11,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from gossamer.bench.editing import CONCURRENT, FOLDER, SEQUENTIAL, Ours, Rust, Yrs, alone, content, together, trace
-from gossamer.bench.libraries import loro, pycrdt
+from bench.editing import CONCURRENT, FOLDER, SEQUENTIAL, Ours, Rust, Yrs, alone, content, together, trace
+from bench.libraries import loro, pycrdt
 from tests.laws import require_same
 
 LIBRARIES = {"pycrdt": (pycrdt, Yrs), "loro": (loro, Rust)}

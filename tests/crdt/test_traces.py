@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from gossamer.bench.editing import Ours, schedule
+from bench.editing import Ours, schedule
 from gossamer.crdt import Change, Document
 from tests.laws import require_same, require_sound
 

@@ -1,6 +1,6 @@
 """What the benches say of themselves, where no machine is an excuse: memory under a flood, nothing missing, few copies.
 
-Rates and latencies depend on who else is on the machine; ``gossamer bench`` prints those beside their targets.
+Rates and latencies depend on who else is on the machine; ``python -m bench`` prints those beside their targets.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ FIRM = ("memory", "missing", "copies")
 @pytest.mark.parametrize("bench", ["letters", "relay"])
 def test_a_bench_meets_what_does_not_depend_on_the_machine(bench: str) -> None:
     ran = subprocess.run(
-        [sys.executable, "-m", "gossamer.bench", bench, "--json"],
+        [sys.executable, "-m", "bench", bench, "--json"],
         cwd=ROOT,
         stdout=subprocess.PIPE,
         text=True,

@@ -189,7 +189,7 @@ def test_reload_stops_the_old_process_gracefully(start: Start) -> None:
     assert "stopping" in node.stop_by(CTRL_C)
 
 
-@pytest.mark.parametrize("line", ["lock nightly -- cmd", "leader nightly -- cmd", "bench"])
+@pytest.mark.parametrize("line", ["lock nightly -- cmd", "leader nightly -- cmd"])
 def test_a_command_that_needs_unix_is_refused_in_one_line(line: str) -> None:
     (refusal,) = gossamer(*line.split(), code=2).splitlines()
     assert b"Windows" in refusal

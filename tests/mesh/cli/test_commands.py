@@ -424,15 +424,6 @@ def test_every_command_is_on_its_page() -> None:
     assert "\nMain options:\n  --data" in about_up
 
 
-def test_a_bench_that_is_none_is_used_wrongly_and_those_that_are_are_told() -> None:
-    from gossamer.bench.__main__ import BENCHES
-
-    done = shell("bench", "nothing")
-    assert done.returncode == 2 and "messages" in done.stderr
-    told = shell("bench", "--help").stdout
-    assert [name for name in BENCHES if name not in told] == []
-
-
 def test_version() -> None:
     assert shell("--version").stdout.startswith("gossamer ")
 

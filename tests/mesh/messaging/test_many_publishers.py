@@ -11,7 +11,7 @@ from gossamer.mesh.messaging.topics.topic import Topics
 from gossamer.sim import World
 from gossamer.transport.identity import NodeId
 
-NODES, RATE, MESSAGES = 20, 300, 40  # thirty and thousands are for `python -m gossamer.bench relay`
+NODES, RATE, MESSAGES = 20, 300, 40  # thirty and thousands are for `python -m bench relay`
 
 
 def test_everybody_reads_each_message_and_receives_it_twice_at_most() -> None:

@@ -8,8 +8,8 @@ from random import Random
 
 import pytest
 
+from bench.rights import measure
 from gossamer import AccessDenied, Dropped, WritesLost, WritesRefused, WritesUndone
-from gossamer.bench.rights import measure
 from gossamer.crdt import Document
 from gossamer.crdt.engine.dropped import detach
 from gossamer.mesh.control.requests.trust_requests import Cut

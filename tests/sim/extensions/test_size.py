@@ -8,8 +8,8 @@ from xml.etree import ElementTree
 
 import pytest
 
+from bench import size as bench
 from gossamer import Agent, Node
-from gossamer.bench import size as bench
 from gossamer.mesh.core.config import NodeConfig
 from gossamer.sim.extensions.tasks.scenarios.size import (
     check_calm,

@@ -1,6 +1,6 @@
 """Tests that a node's traffic depends on what it uses, and not on the size of the mesh. Every node has an agent.
 
-The steps take a world of any size: ``thousand`` and ``gossamer bench size`` run them on large ones.
+The steps take a world of any size: ``thousand`` and ``python -m bench size`` run them on large ones.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from gossamer.sim.world import World
 
 FIRST_CALL_FRAMES = 20
 REPEATED_CALL_FRAMES = 4
-IDLE_BYTES_AT_30 = 255  # for each node and second, as ``gossamer bench size`` counts them
+IDLE_BYTES_AT_30 = 255  # for each node and second, as ``python -m bench size`` counts them
 CRASH_S = 3.0  # until all nodes know of a crash
 HEAL_S = 10.0
 

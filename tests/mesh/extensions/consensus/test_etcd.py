@@ -16,8 +16,8 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer as Server
 
+from bench.etcd_cluster import EtcdCluster, missing
 from gossamer import Node
-from gossamer.bench.etcd_cluster import EtcdCluster, missing
 from gossamer.mesh.cli.__main__ import run
 from gossamer.mesh.control.server.socket_server import ControlServer
 from gossamer.mesh.extensions.consensus.base.backend import Delete, Event, Get, Put, Range, Transaction

@@ -13,8 +13,8 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer as Server
 
+from bench.etcd_cluster import EtcdCluster
 from gossamer import AccessDenied, ConsensusRefused, LockTimeout, Node
-from gossamer.bench.etcd_cluster import EtcdCluster
 from gossamer.mesh.extensions.consensus.base.backend import Delete, Range, Transaction
 from gossamer.mesh.extensions.consensus.choices import Choices
 from gossamer.mesh.extensions.consensus.control import EtcdStatus, MoveConsensus

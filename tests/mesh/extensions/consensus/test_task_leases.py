@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
+from bench.etcd_cluster import EtcdCluster, missing
 from gossamer import Agent, LeaseLost, Node, TaskContext, TaskFailed
-from gossamer.bench.etcd_cluster import EtcdCluster, missing
 from gossamer.blocking import BlockingTaskContext
 from gossamer.sim import World
 

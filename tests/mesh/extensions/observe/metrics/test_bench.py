@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from gossamer.bench.metrics import code_without_metrics, measure
+from bench.metrics import code_without_metrics, measure
 
 
 @pytest.mark.slow

@@ -1,1 +1,0 @@
-"""Benchmarks. Each measures gossamer and a reference in turns, so their ratio holds on a busy machine too."""
