@@ -27,8 +27,8 @@ from gossamer.sim.base.plan import Planned
 from gossamer.sim.chaos.nemesis import Nemesis
 from gossamer.sim.chaos.strategies import schedules
 from gossamer.sim.clients.workload import Workload
+from gossamer.sim.convergence import everybody_sees_everybody
 from gossamer.sim.scenario import find
-from gossamer.sim.scenarios.split import everybody_sees_everybody
 
 SCENARIO = "chaos"
 SEEDS = range(1, 17)

@@ -13,7 +13,10 @@ from statistics import median_low
 
 from bench.size_plot import Panel, plot
 from bench.table import Line, show
-from gossamer.sim.extensions.tasks.scenarios.size import (
+from gossamer.sim.node import SimNode
+from gossamer.sim.tools.message_text import Describer
+from gossamer.sim.world import World
+from tests.sim.scenarios.size import (
     FIRST_CALL_FRAMES,
     REPEATED_CALL_FRAMES,
     Cost,
@@ -22,9 +25,6 @@ from gossamer.sim.extensions.tasks.scenarios.size import (
     settle,
     worker,
 )
-from gossamer.sim.node import SimNode
-from gossamer.sim.tools.message_text import Describer
-from gossamer.sim.world import World
 
 AGENTS = 30  # all nodes read the record of each, and one process does that for all of them
 NODES_LEAST = 10

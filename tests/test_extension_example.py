@@ -18,7 +18,7 @@ from gossamer.mesh.cli.commands import messages as message_commands
 from gossamer.mesh.control.machine.connection import Client
 from gossamer.mesh.control.server.socket_server import ControlServer
 from gossamer.sim import World
-from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.convergence import everybody_sees_everybody
 
 ROOT = Path(__file__).resolve().parent.parent
 PAGES = "".join((ROOT / page).read_text(encoding="utf-8") for page in ("docs/guides/extensions.md", "CONTRIBUTING.md"))

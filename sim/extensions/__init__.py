@@ -12,7 +12,7 @@ __all__ = ["modules_named"]
 
 @cache
 def modules_named(name: str) -> list[ModuleType]:
-    """Import the module ``name`` from each folder that has one: "scenarios", "taps", "programs" or "idle"."""
+    """Import the module ``name`` from each folder that has one: "taps", "programs" or "idle"."""
     modules = []
     for extension in INSTALLED:
         folder = f"{__name__}.{extension}"

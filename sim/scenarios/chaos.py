@@ -9,9 +9,8 @@ from gossamer.sim.chaos.nemesis import Nemesis
 from gossamer.sim.checkers.bounds import quiet
 from gossamer.sim.checkers.rounds import demand_rounds
 from gossamer.sim.clients.workload import WRITES_PER_S, Workload
-from gossamer.sim.convergence import converged
+from gossamer.sim.convergence import converged, everybody_sees_everybody
 from gossamer.sim.scenario import scenario
-from gossamer.sim.scenarios.split import everybody_sees_everybody
 from gossamer.sim.world import World
 
 WARM_UP_S = 2.0

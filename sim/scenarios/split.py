@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from gossamer.sim.checkers.rounds import demand_rounds
-from gossamer.sim.convergence import check_clocks, converged
-from gossamer.sim.convergence import everybody_sees_everybody as everybody_sees_everybody
+from gossamer.sim.convergence import check_clocks, converged, everybody_sees_everybody
 from gossamer.sim.scenario import scenario
 from gossamer.sim.world import World
 

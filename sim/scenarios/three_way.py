@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from gossamer.sim.convergence import check_clocks, converged
+from gossamer.sim.convergence import check_clocks, converged, everybody_sees_everybody
 from gossamer.sim.scenario import scenario
-from gossamer.sim.scenarios.split import everybody_sees_everybody
 from gossamer.sim.world import World
 
 

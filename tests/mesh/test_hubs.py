@@ -4,8 +4,8 @@ import pytest
 
 from gossamer.mesh.protocol import hyparview
 from gossamer.sim import World
-from gossamer.sim.extensions.tasks.scenarios.size import living
 from tests.sim.extensions.test_size import SPARSE
+from tests.sim.scenarios.size import living
 
 SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 10))]
 

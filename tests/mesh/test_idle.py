@@ -7,8 +7,8 @@ from gossamer.mesh.base.state_config import StateConfig
 from gossamer.mesh.core.config import NodeConfig
 from gossamer.mesh.protocol.facts import LinkLost
 from gossamer.sim import World
-from gossamer.sim.extensions.tasks.scenarios.size import idle_cost
 from tests.mesh.test_hubs import behind_hub
+from tests.sim.scenarios.size import idle_cost
 
 SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 20))]
 

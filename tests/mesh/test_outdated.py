@@ -13,7 +13,7 @@ from gossamer.mesh.control.server import dispatch
 from gossamer.mesh.control.server.extension import ClientsExtension
 from gossamer.mesh.protocol import record, roster
 from gossamer.sim import SimNode, World
-from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.convergence import everybody_sees_everybody
 from gossamer.transport.identity import SIGNATURE_BYTES, NodeId
 from tests.mesh.control.test_client import connect
 from tests.mesh.extensions.tasks.support import start

@@ -13,8 +13,7 @@ from typing import Any
 import pytest
 
 from gossamer import Client, DataOfAnotherMesh, MeshError, MeshUnreachable, Node, PeerMisbehaved
-from gossamer.sim.convergence import converged
-from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.convergence import converged, everybody_sees_everybody
 from gossamer.sim.world import World
 
 WAYS: list[dict[str, Any]] = [{}, {"secret": "the first"}, {"open": True}, {"secret": "the second"}]

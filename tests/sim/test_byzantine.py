@@ -12,7 +12,7 @@ from gossamer.mesh.base.messages import BLOCK_DATA_BYTES
 from gossamer.mesh.state.intake.authorization import Authorization
 from gossamer.sim import World
 from gossamer.sim.chaos.byzantine import AGAINST_RIGHTS, Manner, corrupt, swap
-from gossamer.sim.scenarios.rights import invited
+from tests.sim.scenarios.rights import invited
 
 
 class WithMethod:

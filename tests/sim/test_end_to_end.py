@@ -11,7 +11,7 @@ import pytest
 
 from gossamer.sim import SimNode, World
 from gossamer.sim.checkers import check_clocks, converged
-from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.convergence import everybody_sees_everybody
 
 ROOT = Path(__file__).parents[2]
 

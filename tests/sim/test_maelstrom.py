@@ -11,8 +11,8 @@ import pytest
 
 from gossamer.sim import World
 from gossamer.sim.checkers import Violated
-from gossamer.sim.clients.maelstrom import MALFORMED, NOT_SUPPORTED, ClientRequest, Clients, serve
 from tests import inside
+from tests.sim.clients.maelstrom import MALFORMED, NOT_SUPPORTED, ClientRequest, Clients, serve
 
 INIT = {"type": "init", "msg_id": 1, "node_id": "n1", "node_ids": ["n1", "n2"]}
 
@@ -66,7 +66,7 @@ def test_ids_given_twice_and_an_element_nobody_has_are_not_accepted() -> None:
 async def _talk() -> None:
     nodes = [
         await asyncio.create_subprocess_exec(
-            sys.executable, "-m", "gossamer.sim.clients.maelstrom", "broadcast",
+            sys.executable, "-m", "tests.sim.clients.maelstrom", "broadcast",
             stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.DEVNULL,
         )
         for _ in range(2)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from gossamer.sim.scenario import find
 from tests.sim.mutants import MUTANTS
+from tests.sim.scenarios import find
 
 SLOW = {
     "chaos",

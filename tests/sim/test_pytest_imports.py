@@ -34,8 +34,8 @@ def test_world(world):
     assert rewritten() == set()
 
 def test_shipped_tests():
-    import gossamer.mesh.integrations.gateway.backends.suite, gossamer.sim.scenarios.calm
-    assert {"gossamer.mesh.integrations.gateway.backends.suite", "gossamer.sim.scenarios.calm"} <= rewritten()
+    import gossamer.backend_suite, gossamer.sim.scenarios.crash
+    assert {"gossamer.backend_suite", "gossamer.sim.scenarios.crash"} <= rewritten()
 """
     run(pytester, monkeypatch, test, conftest="from gossamer import Node").assert_outcomes(passed=2)
 

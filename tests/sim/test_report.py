@@ -20,11 +20,11 @@ from gossamer.mesh.base.errors import HandlerFailed
 from gossamer.mesh.messaging.content.received import Request
 from gossamer.sim import World, scenario
 from gossamer.sim.base.plan import Plan
-from gossamer.sim.scenario import find
-from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.convergence import everybody_sees_everybody
 from gossamer.sim.tools.cli import group
 from gossamer.sim.tools.record import Recorder, shown
 from gossamer.sim.tools.report import MESSAGES, data_of, inert, page
+from tests.sim.scenarios import find
 
 EVIL = "</script><img src=x onerror=alert(1)><!--\u2028&"
 

@@ -14,13 +14,13 @@ from gossamer.mesh.base.errors import MeshError
 from gossamer.mesh.messaging.content.received import Request
 from gossamer.sim import World, scenario
 from gossamer.sim.base.errors import SimError
-from gossamer.sim.scenario import UnknownScenario, find, shipped
-from gossamer.sim.scenarios import retired
+from gossamer.sim.scenario import UnknownScenario, find
 from gossamer.sim.tools.cli import group
 from gossamer.sim.tools.determinism import check
 from gossamer.sim.tools.shrink import Size
 from gossamer.sim.tools.summary import Summary
 from gossamer.sim.tools.swarm import is_checked, swarm
+from tests.sim.scenarios import by_name, retired
 from tests.sim.toy import Toy
 from tests.sim.toy_scenarios import breaks_sometimes, holds
 
@@ -150,7 +150,7 @@ def test_two_stories_of_one_name_are_refused(monkeypatch: pytest.MonkeyPatch) ->
     churn.__module__ = retired.__name__
     monkeypatch.setattr(retired, "churn", scenario()(churn), raising=False)
     with pytest.raises(SimError, match=r"churn: .*\S+restarts, .*\S+retired$"):
-        shipped()
+        by_name()
 
 
 def test_the_command_line_runs_lists_and_replays(tmp_path: Path) -> None:
@@ -184,7 +184,7 @@ def test_names_are_found_or_the_error_says_what_there_is() -> None:
         find(f"{STORIES}::nothing")
     with pytest.raises(UnknownScenario):
         find("missing.py")
-    assert all(each.moral for each in shipped().values())
+    assert all(each.moral for each in by_name().values())
 
 
 PACKED = """

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from gossamer.sim.base.plan import load
-from gossamer.sim.extensions.tasks.scenarios import site
-from gossamer.sim.scenario import find, scenario, shipped
+from gossamer.sim.scenario import scenario
 from gossamer.sim.scenarios.chaos import run_chaos
 from gossamer.sim.world import World
+from tests.sim.scenarios import by_name, find, site
 
 REPLAYS = Path(__file__).with_name("replays")  # what was found, as whole plans: the draws of a seed may change since
 CHAOS = ["chaos", "chaos-folding"]
@@ -22,7 +22,7 @@ SLOW = {
     "ring", "rollout", "size", "task-deploy", "task-on-both-sides", "task-once", "task-scale-down", "task-schedule",
     "site", "tasks", "weak-devices",
 }  # fmt: skip
-STORIES = sorted(set(shipped()) - {*CHAOS, "hour", "hundred", "mass-failure", "thousand"})  # these take long
+STORIES = sorted(set(by_name()) - {*CHAOS, "hour", "hundred", "mass-failure", "thousand"})  # these take long
 
 
 @pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.soak)])  # a swarm takes thousands

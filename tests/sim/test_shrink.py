@@ -18,6 +18,7 @@ from gossamer.sim.scenario import find
 from gossamer.sim.scenarios.chaos import chaos
 from gossamer.sim.tools.cli import group
 from gossamer.sim.tools.shrink import Holds, Shrinker
+from tests.sim.scenarios.maelstrom import maelstrom_g_set
 from tests.sim.toy import Toy
 
 NAMES = st.text("abc.#-0129", min_size=1, max_size=8)
@@ -70,7 +71,7 @@ def test_what_is_no_replay_is_refused_by_name(text: str, tmp_path: Path) -> None
         load(file)
 
 
-STORM = find("maelstrom-g-set")  # five nodes, clients, faults of nine classes, in half the time of chaos
+STORM = maelstrom_g_set  # five nodes, clients, faults of nine classes, in half the time of chaos
 
 
 def before(lines: list[str], when: int) -> list[str]:

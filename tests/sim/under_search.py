@@ -12,9 +12,9 @@ from gossamer import Agent, MeshError, Node, TaskContext, TaskFailed, Uncertain
 from gossamer.mesh.base.errors import Closed
 from gossamer.sim import Nemesis, draw_plan, scenario
 from gossamer.sim.chaos.draws import CORE, NOT_IN_STORMS
-from gossamer.sim.checkers.messages import DurableMessages
-from gossamer.sim.extensions.tasks.checkers import check_ended
-from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.convergence import everybody_sees_everybody
+from tests.sim.checkers.messages import DurableMessages
+from tests.sim.checkers.tasks import check_ended
 
 FAULTS_S = 10
 CLASSES = [kind for kind in CORE if kind not in NOT_IN_STORMS]

@@ -13,9 +13,9 @@ from gossamer import AccessDenied, Client, ClientTable, MeshError, RecordChange
 from gossamer.mesh.base import own_names
 from gossamer.mesh.trust.statements import Role
 from gossamer.sim import World
-from gossamer.sim.extensions.namespaces.scenarios.private import withdraw
 from gossamer.sim.node import SimNode
 from tests import inside
+from tests.sim.scenarios.private import withdraw
 
 
 @dataclass

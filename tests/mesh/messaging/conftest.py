@@ -9,7 +9,7 @@ import pytest
 
 from gossamer.mesh.base.messages import Send
 from gossamer.mesh.base.wire import encode
-from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.convergence import everybody_sees_everybody
 from gossamer.sim.world import SimNode, World
 from gossamer.transport.base import Lane
 from tests import inside

@@ -9,7 +9,7 @@ import pytest
 
 from gossamer.mesh.base.errors import BodyInvalid, HandlerFailed, NoHandler, NotReached, RequestTimeout
 from gossamer.mesh.messaging.content.received import Message
-from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.convergence import everybody_sees_everybody
 from gossamer.sim.world import World
 from tests.mesh.messaging.conftest import Start
 

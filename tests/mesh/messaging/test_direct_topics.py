@@ -12,9 +12,9 @@ from gossamer.mesh.messaging.topics.segments import DIRECT
 from gossamer.mesh.messaging.topics.topiclog import TOPICS
 from gossamer.mesh.protocol.facts import LogForked
 from gossamer.sim import World
-from gossamer.sim.scenarios.few_subscribers import SMALL, Subscriber
 from gossamer.transport.frame import GENESIS, KIND_TOPIC, seal
 from tests.mesh.state.test_partial import frames_for, start
+from tests.sim.scenarios.few_subscribers import SMALL, Subscriber
 
 
 @pytest.fixture

@@ -13,10 +13,10 @@ from gossamer.mesh.base.messages import Post, Receipt
 from gossamer.mesh.core.config import NodeConfig
 from gossamer.mesh.messaging.config import MessagingConfig
 from gossamer.mesh.protocol.facts import MessageDeadLettered
-from gossamer.sim.scenarios import away
 from gossamer.sim.world import SimNode, World
 from tests import inside
 from tests.mesh.messaging.conftest import Start, fill
+from tests.sim.scenarios import away
 
 
 def collect(node: SimNode) -> list[Any]:

@@ -11,7 +11,7 @@ import pytest
 from gossamer.mesh.base.errors import MeshError, StorageFailed
 from gossamer.mesh.core.config import NodeConfig
 from gossamer.mesh.messaging.config import MessagingConfig
-from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.convergence import everybody_sees_everybody
 from gossamer.sim.world import World
 from tests import inside
 from tests.mesh.messaging.test_durable import send

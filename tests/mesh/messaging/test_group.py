@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from gossamer.mesh.base.errors import SpaceReadOnly
+from gossamer.sim.convergence import everybody_sees_everybody
 from gossamer.sim.node import SimNode
-from gossamer.sim.scenarios.split import everybody_sees_everybody
 from gossamer.sim.world import World
 from tests import inside
 from tests.mesh.messaging.conftest import Start

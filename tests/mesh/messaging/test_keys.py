@@ -21,7 +21,7 @@ from gossamer.mesh.messaging.calls.idempotency import (
     IdempotencyTable,
     Slot,
 )
-from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.convergence import everybody_sees_everybody
 from gossamer.sim.world import SimNode, World
 from gossamer.transport.identity import NodeId
 from tests import inside

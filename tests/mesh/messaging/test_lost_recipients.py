@@ -10,12 +10,12 @@ from gossamer.mesh.base.errors import MemberGone, NotConfirmed, OutboxFull, Unkn
 from gossamer.mesh.core.config import NodeConfig
 from gossamer.mesh.messaging.config import MessagingConfig
 from gossamer.mesh.protocol.facts import MessageDeadLettered
-from gossamer.sim.scenarios.retired import hear
-from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.convergence import everybody_sees_everybody
 from gossamer.sim.world import SimNode, World
 from gossamer.transport.identity import NodeId
 from tests.mesh.messaging.conftest import Start
 from tests.mesh.messaging.test_durable import collect, send
+from tests.sim.scenarios.retired import hear
 
 SMALL = NodeConfig(messaging=MessagingConfig(outbox_bytes_max=1 << 20))
 

@@ -15,10 +15,10 @@ from gossamer.mesh.core.config import NodeConfig
 from gossamer.mesh.protocol.hyparview import HyParViewConfig
 from gossamer.mesh.protocol.stack import StackConfig
 from gossamer.mesh.protocol.swim import SwimConfig
-from gossamer.sim.extensions.tasks.scenarios.size import is_one_mesh
 from gossamer.sim.node import SimNode
 from gossamer.sim.world import World
 from gossamer.transport.config import DialerConfig
+from tests.sim.scenarios.size import is_one_mesh
 
 FEW_LINKS = StackConfig(
     hyparview=HyParViewConfig(full_members_max=3, active_min=3, active_max=3, links_max=4),

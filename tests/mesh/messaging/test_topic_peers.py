@@ -8,7 +8,7 @@ from gossamer.mesh.base.messages import Evidence, Gone, Had, Have, IHave, Past
 from gossamer.mesh.messaging.topics.topic import TOPICS
 from gossamer.mesh.protocol.effects import Slot
 from gossamer.mesh.protocol.facts import LogForked
-from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.convergence import everybody_sees_everybody
 from gossamer.sim.world import SimNode, World
 from gossamer.transport.base import Lane
 from gossamer.transport.frame import GENESIS, KIND_TOPIC, parse, seal

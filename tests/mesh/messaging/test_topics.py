@@ -12,7 +12,7 @@ from gossamer.mesh.core.config import NodeConfig
 from gossamer.mesh.messaging.config import MessagingConfig
 from gossamer.mesh.messaging.topics.subscription import TopicMessage
 from gossamer.mesh.messaging.topics.topic import Topics
-from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.convergence import everybody_sees_everybody
 from gossamer.sim.world import SimNode, World
 from tests import inside
 from tests.mesh.messaging.conftest import Start

@@ -10,9 +10,9 @@ from gossamer import NodeConfig, StateConfig, WritesLost
 from gossamer.mesh.base.messages import Have
 from gossamer.sim import SimNode, World
 from gossamer.sim.convergence import converged, everybody_sees_everybody
-from gossamer.sim.scenarios.rights import agree
 from tests import inside
 from tests.mesh.state.harness import Peer, frames_of, pair, slot_of
+from tests.sim.scenarios.rights import agree
 
 BOUND = 4096
 HELD_BACK = "gossamer.mesh.state.replica.logs.backup.HELD_BACK_MULTIPLE"

@@ -21,14 +21,14 @@ from gossamer.sim import World
 from gossamer.sim.chaos.byzantine import corrupt
 from gossamer.sim.convergence import everybody_sees_everybody
 from gossamer.sim.node import SimNode
-from gossamer.sim.scenario import find
-from gossamer.sim.scenarios.retired import TENDING, hear
-from gossamer.sim.scenarios.rights import agree, invited
 from gossamer.transport.frame import seal
 from gossamer.transport.identity import LOG_BYTES
 from tests import inside
 from tests.crdt.forgeries import HISTORIES, ORDER_DEPENDENT, edit, purge, purge_of
 from tests.mesh.state.harness import Peer, Table
+from tests.sim.scenarios import find
+from tests.sim.scenarios.retired import TENDING, hear
+from tests.sim.scenarios.rights import agree, invited
 
 ROUND_S = 300.0
 ROUNDS_MAX = 20

@@ -13,7 +13,7 @@ from gossamer.mesh.core import frame_parts
 from gossamer.mesh.protocol.facts import LogForked, LogRenewed, PeerMisbehaved
 from gossamer.mesh.state.intake import large_frames
 from gossamer.sim import World, converged
-from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.convergence import everybody_sees_everybody
 from tests.mesh.state.test_resumed_joins import facts_of, sent_by
 from tests.mesh.test_older_members import current_release, previous_release, spawn  # noqa: F401 - fixtures
 

@@ -23,14 +23,14 @@ from gossamer.mesh.extensions.observe.web.control import Spaces
 from gossamer.mesh.state.holders.exchange import Exchange
 from gossamer.mesh.trust.statements import Privacy
 from gossamer.sim import World
-from gossamer.sim.extensions.namespaces.scenarios.private import NAMESPACE, grant, sign, withdraw
+from gossamer.sim.convergence import everybody_sees_everybody
 from gossamer.sim.node import SimNode
-from gossamer.sim.scenarios.partial_spaces import CONFIG, holders, stores
-from gossamer.sim.scenarios.split import everybody_sees_everybody
 from gossamer.transport.frame import is_signed_frame
 from gossamer.transport.link import EstablishedLink
 from tests import inside
 from tests.inside import replicas
+from tests.sim.scenarios.partial_spaces import CONFIG, holders, stores
+from tests.sim.scenarios.private import NAMESPACE, grant, sign, withdraw
 
 PERIODIC = (Probe, ProbeAck, Shuffle, Digest, Listen)  # what the overlay sends while nothing is written
 COMPACTING = NodeConfig(state=CONFIG.state)

@@ -27,9 +27,9 @@ from gossamer.mesh.state.intake import block_fetches
 from gossamer.mesh.state.replica.joining.chunks import Chunker, digest_of
 from gossamer.mesh.trust.statements import Privacy
 from gossamer.sim import World, converged
-from gossamer.sim.extensions.namespaces.scenarios.private import grant, sign, withdraw
 from tests import inside
 from tests.mesh.cli.test_commands import gossamer
+from tests.sim.scenarios.private import grant, sign, withdraw
 
 SLOW = 32_000  # bytes a second: 256 kbit/s
 EAGER = NodeConfig(state=StateConfig(fold_frames=8, fold_bytes=2048, durable_every_s=0.5, absent_log_bytes_max=4096))

@@ -19,7 +19,7 @@ from gossamer.mesh.state.base.visitors import visitor_origin
 from gossamer.mesh.state.replica.model import snapshot as snapshots
 from gossamer.mesh.state.replica.model.snapshot import Snapshot
 from gossamer.sim import SimNode, World
-from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.convergence import everybody_sees_everybody
 from gossamer.transport.errors import PeerFault
 from gossamer.transport.frame import NO_LONGER_KNOWN, SignedFrame, parse_stub, prefixed
 from gossamer.transport.identity import Identity, NodeId, Origin

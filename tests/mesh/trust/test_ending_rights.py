@@ -15,8 +15,8 @@ from gossamer.mesh.core.control_request import NotSo
 from gossamer.mesh.trust import cutoff
 from gossamer.mesh.trust.statements import Grant, Privacy, Withdrawal
 from gossamer.sim import World
-from gossamer.sim.extensions.namespaces.scenarios.private import sign
 from gossamer.transport.identity import Origin
+from tests.sim.scenarios.private import sign
 
 REPLICAS = {"main": None, "hr/s": None, "orders": 2}
 

@@ -8,10 +8,10 @@ from gossamer.crdt import Document
 from gossamer.mesh.state.base.rights import OWN_ENTRIES
 from gossamer.sim import World
 from gossamer.sim.chaos.byzantine import links_of
-from gossamer.sim.scenarios.rights import invited
 from gossamer.transport.base import Lane
 from gossamer.transport.frame import seal
 from gossamer.transport.identity import LOG_BYTES, Origin
+from tests.sim.scenarios.rights import invited
 
 
 def add_to_group(reader, group, members, *, at_once):

@@ -7,8 +7,8 @@ import pytest
 from gossamer import AccessDenied, MemoryBroker
 from gossamer.mesh.trust.statements import Grant, Privacy
 from gossamer.sim import World
-from gossamer.sim.extensions.namespaces.scenarios.private import grant, sign
-from gossamer.sim.scenarios.rights import invited, publish
+from tests.sim.scenarios.private import grant, sign
+from tests.sim.scenarios.rights import invited, publish
 
 
 def test_a_route_that_may_not_publish_leaves_the_messages_in_the_broker() -> None:

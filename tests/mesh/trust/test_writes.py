@@ -21,13 +21,13 @@ from gossamer.mesh.trust.trust import Trust
 from gossamer.sim import World
 from gossamer.sim.chaos.byzantine import corrupt
 from gossamer.sim.convergence import everybody_sees_everybody
-from gossamer.sim.scenario import find
-from gossamer.sim.scenarios.retired import TENDING, hear
-from gossamer.sim.scenarios.rights import agree, grant, invited, publish, withdraw
 from gossamer.transport.base import ignore
 from gossamer.transport.identity import NodeId, Origin
 from tests.fuzz.trust import ADMIN, HALL, MEMBERS
 from tests.laws import require_same
+from tests.sim.scenarios import find
+from tests.sim.scenarios.retired import TENDING, hear
+from tests.sim.scenarios.rights import agree, grant, invited, publish, withdraw
 from tests.strategies import random_steps, run, wire
 
 

@@ -4,7 +4,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-SUITE = "gossamer.mesh.integrations.gateway.backends.suite"
+SUITE = "gossamer.backend_suite"
 
 
 def passes(backend):

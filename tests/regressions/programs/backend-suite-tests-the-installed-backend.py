@@ -5,7 +5,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-SUITE = "gossamer.mesh.integrations.gateway.backends.suite"
+SUITE = "gossamer.backend_suite"
 
 installed = Path("installed").resolve()
 installed.mkdir()

@@ -11,7 +11,10 @@ import pytest
 from bench import size as bench
 from gossamer import Agent, Node
 from gossamer.mesh.core.config import NodeConfig
-from gossamer.sim.extensions.tasks.scenarios.size import (
+from gossamer.sim.world import World
+from tests.mesh.messaging.test_routes import FEW_LINKS
+from tests.sim.scenarios import find
+from tests.sim.scenarios.size import (
     check_calm,
     check_halves,
     check_mass_failure,
@@ -22,9 +25,6 @@ from gossamer.sim.extensions.tasks.scenarios.size import (
     settle,
     worker,
 )
-from gossamer.sim.scenario import find
-from gossamer.sim.world import World
-from tests.mesh.messaging.test_routes import FEW_LINKS
 
 SPARSE = NodeConfig(stack=FEW_LINKS)
 

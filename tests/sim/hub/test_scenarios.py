@@ -15,17 +15,17 @@ from typing import Any
 import pytest
 
 from gossamer import MeshError
-from gossamer.sim.checkers.wiretap import Wiretap
 from gossamer.sim.convergence import converged
-from gossamer.sim.extensions.blobs.scenarios.blobs import BlobWorkload, ExpectedBlob
-from gossamer.sim.extensions.folders.scenarios.folders import FolderWorkload
-from gossamer.sim.extensions.namespaces.scenarios.private import Office
-from gossamer.sim.extensions.tasks.scenarios.tasks import STEPS, begin, check_sum, worker
 from gossamer.sim.node import SimNode
-from gossamer.sim.scenarios import letters, partial_spaces, storage
 from gossamer.sim.world import World
 from tests.mesh.extensions.blobs.disks import holders
+from tests.sim.checkers.wiretap import Wiretap
 from tests.sim.hub.sites import Sites
+from tests.sim.scenarios import letters, partial_spaces, storage
+from tests.sim.scenarios.blobs import BlobWorkload, ExpectedBlob
+from tests.sim.scenarios.folders import FolderWorkload
+from tests.sim.scenarios.private import Office
+from tests.sim.scenarios.tasks import STEPS, begin, check_sum, worker
 
 LAYOUTS = ([["a"], ["b"], ["c"]], [["a", "b"], ["c"]], [["a"], ["b", "c"]], [["a", "b"], ["c", "d"]])
 

@@ -14,11 +14,11 @@ from gossamer.mesh.extensions.folders.extension import FoldersExtension
 from gossamer.mesh.extensions.folders.pull import pull
 from gossamer.mesh.extensions.folders.push import Push
 from gossamer.mesh.extensions.folders.source import scan
-from gossamer.sim.extensions.folders.scenarios.folders import read_files, write_files
-from gossamer.sim.scenarios.storage import Scan
 from gossamer.sim.world import World
 from tests.mesh.extensions.folders.support import last, pull_events, push_events
 from tests.sim.hub.sites import BYTES_PER_S, Sites
+from tests.sim.scenarios.folders import read_files, write_files
+from tests.sim.scenarios.storage import Scan
 
 SIZE = 1_500_000
 LINK_S = SIZE / BYTES_PER_S

@@ -16,16 +16,16 @@ from unittest.mock import patch
 
 from gossamer.sim import convergence
 from gossamer.sim.checkers import bounds
-from gossamer.sim.checkers.calls import CallChecker
 from gossamer.sim.checkers.causality import Causality
 from gossamer.sim.checkers.counting import Tally
 from gossamer.sim.checkers.delivery import Delivered
 from gossamer.sim.checkers.losses import Losses
-from gossamer.sim.checkers.messages import DurableMessages, TopicReader
 from gossamer.sim.checkers.overlay import Connected
 from gossamer.sim.checkers.steps import Steps
 from gossamer.sim.checkers.winners import Winners
 from gossamer.sim.convergence import converged
+from tests.sim.checkers.calls import CallChecker
+from tests.sim.checkers.messages import DurableMessages, TopicReader
 from tests.sim.mutants import MUTANTS
 
 Off = tuple[Any, str, Any]  # where a checker is looked up, its name there, and what stands in for it

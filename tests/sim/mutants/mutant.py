@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from gossamer.sim.outcome import Outcome
-from gossamer.sim.scenario import find
+from tests.sim.scenarios import find
 
 Breakage = Callable[[], Iterator[None]]
 

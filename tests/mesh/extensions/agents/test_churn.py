@@ -10,10 +10,10 @@ import pytest
 from gossamer import Agent
 from gossamer.mesh.extensions.agents import directory
 from gossamer.mesh.extensions.agents.extension import AgentsExtension
-from gossamer.sim.extensions.tasks.scenarios.size import living, load, worker
 from gossamer.sim.node import SimNode
 from gossamer.sim.world import World
 from tests.inside import replicas
+from tests.sim.scenarios.size import living, load, worker
 
 ROUND_S = 1.0
 

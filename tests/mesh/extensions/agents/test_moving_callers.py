@@ -17,10 +17,10 @@ from gossamer.mesh.messaging.content.metadata import Context, KeyScope, read_abo
 from gossamer.mesh.messaging.content.received import enter_key_scope
 from gossamer.mesh.trust.statements import Grant, Privacy
 from gossamer.sim import World
-from gossamer.sim.extensions.namespaces.scenarios.private import grant, sign
 from gossamer.sim.node import SECRET, SimNode
-from gossamer.sim.scenarios.rights import invited
 from gossamer.transport.identity import NodeId
+from tests.sim.scenarios.private import grant, sign
+from tests.sim.scenarios.rights import invited
 
 CHARGE_S = 8
 

@@ -16,13 +16,13 @@ from gossamer.mesh.extensions.audit.extension import AuditExtension
 from gossamer.mesh.extensions.audit.log import STATE, TABLE, key_of
 from gossamer.mesh.extensions.audit.sharing import WITNESSES, Sharing
 from gossamer.sim import SimNode, World
-from gossamer.sim.extensions.namespaces.scenarios.private import grant, sign
-from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.convergence import everybody_sees_everybody
 from gossamer.transport.identity import ED25519, Identity
 from tests import inside
 from tests.mesh.extensions.audit.support import logged, read, verify, witnessed
 from tests.mesh.extensions.records.test_scale_down import finish
 from tests.mesh.extensions.tasks.support import Shop, start
+from tests.sim.scenarios.private import grant, sign
 
 KEY, HEAD, LINES = Identity(bytes(32)), Head.sign(Identity(bytes(32)), 1, 0, BEGINNING), []
 for _ in range(3):

@@ -13,7 +13,7 @@ from gossamer.mesh.extensions.folders.extension import FoldersExtension
 from gossamer.mesh.extensions.folders.push import Push
 from gossamer.mesh.extensions.folders.source import scan
 from gossamer.sim import SimNode, World
-from gossamer.sim.extensions.folders.scenarios.folders import Files, write_files
+from tests.sim.scenarios.folders import Files, write_files
 
 
 async def last(events: AsyncIterator[Any]) -> Any:

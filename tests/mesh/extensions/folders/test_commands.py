@@ -11,9 +11,9 @@ from contextlib import ExitStack
 
 import pytest
 
-from gossamer.sim.extensions.folders.scenarios.folders import read_files, write_files
 from tests.lan.lan import NEVER_S, eventually
 from tests.mesh.extensions.folders.machines import Machine
+from tests.sim.scenarios.folders import read_files, write_files
 from tests.test_docs import blocks
 
 pytestmark = [pytest.mark.posix, pytest.mark.slow, pytest.mark.timeout(900)]

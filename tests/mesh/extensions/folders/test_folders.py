@@ -23,9 +23,9 @@ from gossamer.mesh.extensions.folders.source import read_piece, scan
 from gossamer.mesh.extensions.folders.target import Target
 from gossamer.mesh.extensions.folders.tree import PIECE_BYTES, File, Tree, problem_on_windows
 from gossamer.sim import World
-from gossamer.sim.extensions.folders.scenarios.folders import read_files, write_files
 from gossamer.transport.mesh_keys import new_secret
 from tests.mesh.extensions.folders.support import last, pull, pull_events, push, push_events
+from tests.sim.scenarios.folders import read_files, write_files
 
 
 @pytest.fixture

@@ -12,8 +12,8 @@ from gossamer.mesh.extensions.folders.cli.runner_files import Assignment, Member
 from gossamer.mesh.extensions.folders.cli.runner_node import RunnerPlugin
 from gossamer.mesh.extensions.folders.extension import FoldersExtension
 from gossamer.mesh.extensions.folders.runners import wait_for_outcome
-from gossamer.sim.extensions.folders.scenarios.folders import read_files
 from tests.mesh.extensions.folders.support import pull, push
+from tests.sim.scenarios.folders import read_files
 
 
 @pytest.fixture

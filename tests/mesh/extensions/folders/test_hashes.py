@@ -20,9 +20,9 @@ from gossamer.mesh.extensions.folders.scan_cache import ScanCache
 from gossamer.mesh.extensions.folders.source import scan
 from gossamer.mesh.extensions.folders.tree import PIECE_BYTES, fingerprint
 from gossamer.sim import World
-from gossamer.sim.extensions.folders.scenarios.folders import read_files, write_files
 from gossamer.transport.system.file_systems import open_file_system
 from tests.mesh.extensions.folders.support import pull, push
+from tests.sim.scenarios.folders import read_files, write_files
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")
 

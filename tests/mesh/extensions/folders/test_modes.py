@@ -14,8 +14,8 @@ from gossamer.mesh.extensions.folders import target as target_module
 from gossamer.mesh.extensions.folders.errors import FolderError
 from gossamer.mesh.extensions.folders.tree import File, Tree
 from gossamer.sim import World
-from gossamer.sim.extensions.folders.scenarios.folders import read_files, write_files
 from tests.mesh.extensions.folders.support import pull, push
+from tests.sim.scenarios.folders import read_files, write_files
 
 pytestmark = pytest.mark.posix
 

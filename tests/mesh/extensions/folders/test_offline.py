@@ -6,8 +6,8 @@ import pytest
 
 from gossamer.mesh.extensions.folders.errors import FolderError
 from gossamer.sim import World
-from gossamer.sim.extensions.folders.scenarios.folders import read_files
 from tests.mesh.extensions.folders.support import pull, push
+from tests.sim.scenarios.folders import read_files
 
 OLD = {"prices": b"tea,220"}
 NEW = {"prices": b"tea,240"}

@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 from gossamer.mesh.base.credentials import BLOCK_BYTES, CONTEXT_BYTES, find_credentials
 from gossamer.mesh.extensions.folders.errors import FolderError
 from gossamer.mesh.extensions.folders.source import scan
-from gossamer.sim.extensions.folders.scenarios.folders import write_files
+from tests.sim.scenarios.folders import write_files
 
 TOKEN = "abcde-fg234-klmno-pqrst-uvwxy-q"
 PEM = f"-----BEGIN PRIVATE KEY-----\n{'A' * 64}\n-----END PRIVATE KEY-----\n"

@@ -16,8 +16,8 @@ from gossamer.mesh.extensions.folders.target import Target
 from gossamer.mesh.extensions.folders.transfers import run_all
 from gossamer.mesh.extensions.folders.tree import File, Piece, pieces_of
 from gossamer.sim import World
-from gossamer.sim.extensions.folders.scenarios.folders import Files, read_files, write_files
 from tests.mesh.extensions.folders.support import last, pull, push, push_events
+from tests.sim.scenarios.folders import Files, read_files, write_files
 
 
 def small_files(count: int, sizes: tuple[int, ...] = (0, 1, 900, 4000, 16_384, 16_385)) -> Files:

@@ -6,9 +6,9 @@ import pytest
 
 from gossamer import Agent, Node, TaskContext
 from gossamer.sim import World
-from gossamer.sim.checkers.wiretap import mark
-from gossamer.sim.extensions.namespaces.scenarios.private import grant
 from tests.mesh.extensions.namespaces.test_private import HR, Team
+from tests.sim.checkers.wiretap import mark
+from tests.sim.scenarios.private import grant
 
 
 def waiter() -> Agent:

@@ -43,8 +43,10 @@ from gossamer.mesh.extensions.agents.records import encode
 from gossamer.mesh.trust.statements import Grant, Privacy, Withdrawal, parse
 from gossamer.mesh.trust.trust import Trust
 from gossamer.sim import World
-from gossamer.sim.checkers.wiretap import Wiretap, mark
-from gossamer.sim.extensions.namespaces.scenarios.private import (
+from gossamer.sim.node import SimNode
+from tests import inside
+from tests.sim.checkers.wiretap import Wiretap, mark
+from tests.sim.scenarios.private import (
     CAPABILITY,
     TASK,
     Office,
@@ -54,8 +56,6 @@ from gossamer.sim.extensions.namespaces.scenarios.private import (
     sign,
     withdraw,
 )
-from gossamer.sim.node import SimNode
-from tests import inside
 
 HR = "hr"
 ORDER = {"number": 1, "text": mark("argument", 1)}

@@ -6,9 +6,9 @@ from gossamer import ArchiveQuery, MemoryArchive
 from gossamer.mesh.integrations.archive.extension import ArchiveExtension
 from gossamer.mesh.trust.statements import Privacy
 from gossamer.sim import World
-from gossamer.sim.checkers.wiretap import mark
-from gossamer.sim.extensions.namespaces.scenarios.private import grant, withdraw
 from tests.mesh.extensions.namespaces.test_private import HR, Team
+from tests.sim.checkers.wiretap import mark
+from tests.sim.scenarios.private import grant, withdraw
 
 SPACE = f"{HR}/{mark('space')}"
 

@@ -10,9 +10,9 @@ import pytest
 
 from gossamer import Closed, QuotaExceeded
 from gossamer.sim import World
-from gossamer.sim.extensions.agents.checkers import QuotaChecker
 from gossamer.sim.node import SimNode
 from tests.mesh.extensions.quotas.test_quotas import available, events_of, give, quota
+from tests.sim.checkers.agents import QuotaChecker
 
 UNITS = 8
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from gossamer import Agent, Node, TaskContext
 from gossamer.sim import SimNode, World
-from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.convergence import everybody_sees_everybody
 from tests import inside
 
 SECRET = "the secret of a world"

@@ -12,7 +12,7 @@ import pytest
 
 from gossamer import Agent, MeshError, TaskContext, TaskFailed
 from gossamer.sim import SimNode, World
-from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.convergence import everybody_sees_everybody
 from tests.mesh.extensions.tasks.support import keepers_of, owner_of, result_of, start, submit
 
 WAIT_S = 20.0

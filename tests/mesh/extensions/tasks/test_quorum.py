@@ -12,7 +12,7 @@ import pytest
 
 from gossamer import Agent, MeshError, Node, TaskContext
 from gossamer.sim import SimNode, World
-from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.convergence import everybody_sees_everybody
 from tests.mesh.extensions.tasks.support import SECRET
 
 DAY = 86_400.0

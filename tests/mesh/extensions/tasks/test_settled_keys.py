@@ -15,7 +15,7 @@ from gossamer.mesh.core.diagnosis import diagnose
 from gossamer.mesh.extensions.records.keeper import CopyRepair, Keeper
 from gossamer.mesh.extensions.records.wire import Find
 from gossamer.sim import SimNode, World
-from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.convergence import everybody_sees_everybody
 from tests.mesh.extensions.tasks.support import SECRET, Shop, events_named, start, submit
 
 

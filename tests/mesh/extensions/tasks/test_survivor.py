@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from gossamer.sim import World
-from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.convergence import everybody_sees_everybody
 from tests.mesh.extensions.tasks.test_settled_keys import Site
 
 

@@ -33,7 +33,7 @@ from gossamer.mesh.cli.output.values import plain
 from gossamer.mesh.integrations.archive.cli.history import history as history_command
 from gossamer.mesh.integrations.archive.drivers import DRIVERS
 from gossamer.sim import SimNode, World
-from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.convergence import everybody_sees_everybody
 from tests.mesh.integrations.archive.archives import TEXTS, VALUE, define
 
 LOCAL: dict[str, Any] = {"listen": "127.0.0.1:0", "discovery": False}

@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 
 from gossamer import Agent, Node, TaskContext
+from gossamer.backend_suite import *  # noqa: F403
+from gossamer.backend_suite import talk
 from gossamer.mesh.integrations.gateway.backends.base import NoEndpoint
 from gossamer.mesh.integrations.gateway.backends.local import LocalBackend
 from gossamer.mesh.integrations.gateway.backends.on_mesh import MeshBackend
 from gossamer.mesh.integrations.gateway.backends.part_stream import UNREAD_MAX
 from gossamer.mesh.integrations.gateway.backends.remote import Remote
-from gossamer.mesh.integrations.gateway.backends.suite import *  # noqa: F403
-from gossamer.mesh.integrations.gateway.backends.suite import talk
 from tests.mesh.cli.fake_node import eventually
 from tests.mesh.integrations.gateway.agents import two_nodes
 

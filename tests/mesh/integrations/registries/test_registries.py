@@ -22,7 +22,7 @@ from gossamer.mesh.extensions.agents.cli.crew_settings import NodeSettings
 from gossamer.mesh.integrations.registries.extension import WITHDRAW_S
 from gossamer.mesh.integrations.registries.registry import TTL_S, from_json, to_json
 from gossamer.sim import World
-from gossamer.sim.scenarios.split import everybody_sees_everybody
+from gossamer.sim.convergence import everybody_sees_everybody
 from gossamer.transport.address import read_advertised, read_join
 
 SECRET = "the secret of a world"

@@ -22,7 +22,7 @@ from gossamer.mesh.extensions.consensus.raft.wire import (
     Vote,
 )
 from gossamer.sim.base.verdict import Violated
-from gossamer.sim.extensions.consensus.checkers import RaftInvariants, shown
+from tests.sim.checkers.consensus import RaftInvariants, shown
 
 MS = 1_000_000
 SETTINGS = Settings(  # one entry in a message, and a snapshot in three parts

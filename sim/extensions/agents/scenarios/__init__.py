@@ -1,1 +1,0 @@
-"""The scenarios of agents, which ``gossamer sim list`` shows."""

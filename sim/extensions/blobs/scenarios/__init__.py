@@ -1,1 +1,0 @@
-"""The scenarios of blobs, which ``gossamer sim list`` shows."""

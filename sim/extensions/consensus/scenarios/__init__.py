@@ -1,1 +1,0 @@
-"""The scenarios of consensus, which ``gossamer sim list`` shows."""

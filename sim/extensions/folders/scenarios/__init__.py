@@ -1,1 +1,0 @@
-"""The scenarios of folders, which ``gossamer sim list`` shows."""

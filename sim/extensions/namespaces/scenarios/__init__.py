@@ -1,1 +1,0 @@
-"""The scenarios of namespaces, which ``gossamer sim list`` shows."""

@@ -1,1 +1,0 @@
-"""The scenarios of quotas, which ``gossamer sim list`` shows."""

@@ -1,1 +1,0 @@
-"""The scenarios of tasks, which ``gossamer sim list`` shows."""

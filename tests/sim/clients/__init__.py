@@ -1,0 +1,1 @@
+"""Simulated users of our own scenarios."""
