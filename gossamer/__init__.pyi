@@ -79,7 +79,9 @@ from gossamer.mesh.extensions.consensus.recipes.keys import (KeyEntry, KeyList, 
 from gossamer.mesh.extensions.consensus.recipes.lease import (Lease, LostEvent)
 from gossamer.mesh.extensions.consensus.recipes.lock import (Holder, Lock)
 from gossamer.mesh.extensions.consensus.recipes.watch import (KeyChange, KeyWatch)
-from gossamer.mesh.integrations.gateway.backends.base import (Backend, NoEndpoint, NotAMessage, NotSupported, Reply, Turn)
+from gossamer.mesh.integrations.gateway.backends.base import (
+    Backend, NoEndpoint, NotAMessage, NotSupported, Reply, Turn,
+)
 from gossamer.mesh.integrations.gateway.backends.local import (LocalBackend)
 from gossamer.mesh.integrations.gateway.backends.on_mesh import (MeshBackend)
 from gossamer.mesh.integrations.gateway.backends.remote import (Remote)

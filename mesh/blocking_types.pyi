@@ -20,11 +20,11 @@ from gossamer.crdt.core.event import Event
 from gossamer.crdt.core.value import Value
 from gossamer.crdt.engine.events import Conflict
 from gossamer.crdt.export.restore import Restored
+from gossamer.crdt.tables.api.table import Other
+from gossamer.crdt.tables.api.table import Record
 from gossamer.crdt.tables.change import FieldChange
 from gossamer.crdt.tables.change import Record as Record_
 from gossamer.crdt.tables.change import RecordChange
-from gossamer.crdt.tables.api.table import Other
-from gossamer.crdt.tables.api.table import Record
 from gossamer.crdt.types.add_wins_set import Set
 from gossamer.crdt.types.bounded import Bounded
 from gossamer.crdt.types.counter import Counter
@@ -52,12 +52,9 @@ from gossamer.mesh.core.messenger import T as T_
 from gossamer.mesh.extensions.agents.conversation import Conversation
 from gossamer.mesh.extensions.agents.pools import Pool
 from gossamer.mesh.extensions.agents.records import AgentRecord
-from gossamer.mesh.integrations.archive.history import ArchiveList
 from gossamer.mesh.extensions.backup.file import Backup
 from gossamer.mesh.extensions.blobs.blobs import BlobRef
 from gossamer.mesh.extensions.blobs.blobs import Data
-from gossamer.mesh.integrations.brokers.broker import Broker
-from gossamer.mesh.integrations.brokers.flow import RouteCounts
 from gossamer.mesh.extensions.consensus.group.status import Voter
 from gossamer.mesh.extensions.consensus.group.status import VoterGroup
 from gossamer.mesh.extensions.consensus.recipes.keys import KeyEntry
@@ -66,9 +63,6 @@ from gossamer.mesh.extensions.consensus.recipes.lease import Lease
 from gossamer.mesh.extensions.consensus.recipes.lock import Holder
 from gossamer.mesh.extensions.consensus.recipes.lock import T as T____
 from gossamer.mesh.extensions.consensus.recipes.watch import KeyChange
-from gossamer.mesh.integrations.gateway.backends.base import Backend
-from gossamer.mesh.integrations.gateway.backends.base import Message
-from gossamer.mesh.integrations.gateway.backends.base import Reply
 from gossamer.mesh.extensions.namespaces.namespace import T as T________
 from gossamer.mesh.extensions.tasks.api.handle import OnRead
 from gossamer.mesh.extensions.tasks.api.handle import T as T___
@@ -81,6 +75,12 @@ from gossamer.mesh.extensions.tasks.journal.head import State
 from gossamer.mesh.extensions.tasks.journal.status import Status
 from gossamer.mesh.extensions.tasks.journal.status import TaskEvent
 from gossamer.mesh.extensions.tasks.store.listing import TaskList
+from gossamer.mesh.integrations.archive.history import ArchiveList
+from gossamer.mesh.integrations.brokers.broker import Broker
+from gossamer.mesh.integrations.brokers.flow import RouteCounts
+from gossamer.mesh.integrations.gateway.backends.base import Backend
+from gossamer.mesh.integrations.gateway.backends.base import Message
+from gossamer.mesh.integrations.gateway.backends.base import Reply
 from gossamer.mesh.messaging.calls.hooks import Hook
 from gossamer.mesh.messaging.content.part import Part
 from gossamer.mesh.messaging.content.trace import Cause
