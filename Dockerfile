@@ -2,7 +2,7 @@
 #
 #     docker build -t gossamer --build-arg EXTRAS=speed,redis .
 
-# Any image whose python3 is 3.11 or later and has the module venv.
+# Any image whose python3 is 3.15 or later and has the module venv.
 ARG BASE=docker.io/library/python:3.15-slim
 
 FROM ${BASE} AS build

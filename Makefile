@@ -1,5 +1,5 @@
 # Everything here sets itself up: `make demo` on a fresh clone is enough.
-# uv is used where it is installed, else python -m venv and pip. PYTHON=… chooses the interpreter (3.11 or later), and VENV=… a
+# uv is used where it is installed, else python -m venv and pip. PYTHON=… chooses the interpreter (3.15 or later), and VENV=… a
 # folder of its own for it. TESTS=… are files and options for pytest. CONSTRAINTS= installs the newest versions instead of the pinned ones.
 
 SHELL  := /bin/sh
@@ -14,12 +14,12 @@ WINDOWS := .venv-windows
 VM := .venv-vm
 # The previous release, named for its commit.
 PREVIOUS := .venv-d6a887104
-PYTHON ?= $(shell for p in python3.15 python3.14 python3.13 python3.12 python3.11 python3 python; do \
-            $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' 2>/dev/null \
+PYTHON ?= $(shell for p in python3.15 python3 python; do \
+            $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 15))' 2>/dev/null \
             && { echo $$p; break; }; done)
 
 SECONDS_EACH := 120
-SUPPORTED := >=3.11
+SUPPORTED := >=3.15
 
 # Where this is set (many containers do) each process compiles everything anew: 0.3 s of a processor for every node.
 unexport PYTHONDONTWRITEBYTECODE
@@ -69,8 +69,9 @@ coverage: $(STAMP)
 	$(BIN)/coverage html --quiet
 	$(BIN)/coverage report
 
+# The pins also serve the stages that need Python 3.14.
 constraints:
-	uv pip compile --quiet --universal --python-version 3.11 --no-annotate --custom-compile-command "make constraints" \
+	uv pip compile --quiet --universal --python-version 3.14 --no-annotate --custom-compile-command "make constraints" \
 	  $(if $(UPGRADE),--upgrade) --extra dev --extra docs --extra others pyproject.toml --output-file constraints.txt
 
 test-releases: $(STAMP)
@@ -137,7 +138,7 @@ $(READY): pyproject.toml $(CONSTRAINTS)
 	if command -v uv >/dev/null 2>&1; then \
 	  test -x $(BIN)/python || uv venv --quiet --python "$(or $(PYTHON),$(SUPPORTED))" $(VENV) || exit 1; \
 	else \
-	  test -n "$(PYTHON)" || { echo "make: needs Python 3.11 or later (with venv), or uv: https://docs.astral.sh/uv" >&2; exit 1; }; \
+	  test -n "$(PYTHON)" || { echo "make: needs Python 3.15 or later (with venv), or uv: https://docs.astral.sh/uv" >&2; exit 1; }; \
 	  test -x $(BIN)/python || $(PYTHON) -m venv $(VENV) || exit 1; \
 	fi
 	$(INSTALL) --editable .

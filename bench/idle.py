@@ -206,7 +206,7 @@ def main() -> None:
         return
     try:
         subprocess.run([*ISOLATED, "true"], check=True)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         print("not run: it needs Linux with `unshare`, `ip` and the right to make a network namespace", file=sys.stderr)
         return
     os.execvp(ISOLATED[0], [*ISOLATED, sys.executable, "-m", "bench.idle", "--isolated", *sys.argv[1:]])

@@ -1,4 +1,4 @@
-"""An HTTP echo between two simulated hosts with aiohttp, beside the same program in simloop (Python 3.12 or later)."""
+"""An HTTP echo between two simulated hosts with aiohttp, beside the same program in simloop."""
 
 from __future__ import annotations
 

@@ -75,7 +75,7 @@ class _Host:
                 with folder_locks.starting(directory):
                     await running.enter_async_context(node)
                 running.push_async_callback(node._finish_commands)
-            except (BlockingIOError, StorageInUse):
+            except BlockingIOError, StorageInUse:
                 return False
             running.enter_context(own_directories().announcing(directory, await node._admission_for_clients()))
             self._node = node

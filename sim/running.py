@@ -312,6 +312,6 @@ def _describe_predicate(predicate: Callable[..., object]) -> str:
         return name.replace("_", " ").strip()
     try:
         tree = ast.parse(textwrap.dedent(inspect.getsource(predicate)))
-    except (OSError, SyntaxError, TypeError):  # no source, or a piece of it that does not stand alone
+    except OSError, SyntaxError, TypeError:  # no source, or a piece of it that does not stand alone
         return "an unnamed condition"
     return next(ast.unparse(node.body) for node in ast.walk(tree) if isinstance(node, ast.Lambda))

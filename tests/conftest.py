@@ -1,6 +1,6 @@
 """What all tests need of the process they run in.
 
-With ``GOSSAMER_TEST_EAGER=1`` (Python 3.12 and later) every event loop has ``asyncio.eager_task_factory``, as programs
+With ``GOSSAMER_TEST_EAGER=1`` every event loop has ``asyncio.eager_task_factory``, as programs
 set it: a task then begins, and may end, inside the call that makes it.
 """
 

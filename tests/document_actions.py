@@ -59,7 +59,7 @@ def perform(doc: Document, action: Action) -> tuple[str, str, Any] | None:
         for key in path[:-1]:
             place = place.map(key)
         return act(doc, place, path[-1], kind, argument)
-    except (TypeClash, BoundExceeded):
+    except TypeClash, BoundExceeded:
         return None
 
 

@@ -188,8 +188,8 @@ class Source:
 
 @functools.cache  # every rule reads the same files
 def read(path: Path) -> Source:
-    """Parse a file as the oldest supported Python does, and visit each node once."""
-    tree = ast.parse(path.read_text(encoding="utf-8"), filename=str(path), feature_version=(3, 11))
+    """Parse a file as Python 3.14 does, and visit each node once."""
+    tree = ast.parse(path.read_text(encoding="utf-8"), filename=str(path), feature_version=(3, 14))
     source = Source(bool(ast.get_docstring(tree)))
     _collect(path, source, tree.body, only_types=False)
     return source
@@ -538,8 +538,8 @@ def test_no_class_has_more_attributes_than_a_reader_can_follow() -> None:
     assert too_large == STORED_FORMATS
 
 
-def test_the_oldest_supported_python_can_read_it() -> None:
-    """No syntax that 3.11 does not know."""
+def test_python_3_14_can_read_it() -> None:
+    """The stages for Windows and for fuzzing run on it. Tests of newer syntax have their programs as text."""
     for path in sources(*(f"{package}/*" for package in (*PACKAGES, "tests"))):
         read(path)
 

@@ -192,7 +192,7 @@ class Ed25519:
             ours = sodium.crypto_sign_ed25519_sk_to_curve25519(secret)
             theirs = sodium.crypto_sign_ed25519_pk_to_curve25519(public)
             return bytes(sodium.crypto_scalarmult(ours, theirs))
-        except (nacl.exceptions.CryptoError, ValueError, TypeError):
+        except nacl.exceptions.CryptoError, ValueError, TypeError:
             return None  # the key is not on the curve, or has a small order
 
 

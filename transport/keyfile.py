@@ -77,7 +77,7 @@ def _read(path: Path, suite: Suite, *, checks_access: bool = True) -> bytes:
     try:
         seed = base64.b32decode(text.upper() + "====")
         node = Identity(seed, suite).id
-    except (ValueError, binascii.Error):
+    except ValueError, binascii.Error:
         raise KeyFileUnsafe(name, "is not a complete key", _LOST) from None
     if str(node) != fields.get("node") or _text(seed) != text:
         raise KeyFileUnsafe(name, "its seed does not match its node id", _LOST)

@@ -241,7 +241,7 @@ class JoinerExchange:
         self._transcript.check_signature(b"member", self._member, sealed.signature, self._identity)
         try:
             return self._transcript.box.decrypt(sealed.box).decode()
-        except (nacl.exceptions.CryptoError, UnicodeDecodeError):
+        except nacl.exceptions.CryptoError, UnicodeDecodeError:
             raise PairingFailed("bad-proof") from None
 
 
@@ -271,7 +271,7 @@ def _finish(spake: Any, message: bytes) -> bytes:
 
     try:
         key: bytes = spake.finish(message)
-    except (SPAKEError, NotOnCurve, ValueError):
+    except SPAKEError, NotOnCurve, ValueError:
         raise PairingFailed(MALFORMED) from None
     return key
 
@@ -281,7 +281,7 @@ def _read(raw: bytes, kind: type[M]) -> M:
         raise PairingFailed(MALFORMED)
     try:
         message = _decode(raw)
-    except (msgspec.MsgspecError, RecursionError, ValueError):
+    except msgspec.MsgspecError, RecursionError, ValueError:
         raise PairingFailed(MALFORMED) from None
     is_from_member = kind in (Offer, Reply, Sealed)
     if isinstance(message, Refused) and is_from_member:

@@ -68,8 +68,6 @@ class Run:
 
 
 def _check_machine() -> None:
-    if sys.version_info < (3, 12):
-        sys.exit("simloop needs Python 3.12 or later: make performance PYTHON=python3.12 VENV=.venv-bench")
     if absent := [program for program in (*SERVERS, "parallel") if shutil.which(program) is None]:
         sys.exit(f"put these on PATH first: {', '.join(absent)}")
     if (load := os.getloadavg()[0]) > LOAD_MAX:

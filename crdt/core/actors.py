@@ -21,7 +21,7 @@ GENESIS = "genesis-"  # the prefix of an actor that writes the initial value of 
 def shared(name: str) -> str:
     """Return one object for equal names, which a dict then finds without comparing their characters.
 
-    ``sys.intern`` would leak: Python 3.12 never frees those strings, and peers choose the names.
+    ``sys.intern`` would leak where Python never frees those strings, as without the GIL, and peers choose the names.
     """
     return name
 

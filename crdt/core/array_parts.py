@@ -55,7 +55,7 @@ def runs(plain: bytes | memoryview, items_max: int) -> Iterator[tuple[int, memor
                 count = 0
             end = after
             count += 1
-    except (ValueError, msgpack.UnpackException):
+    except ValueError, msgpack.UnpackException:
         raise InvalidBytes("snapshot is truncated, or lacks an expected array") from None
     if end < len(raw):
         raise InvalidBytes("malformed snapshot: it has trailing bytes")

@@ -146,7 +146,7 @@ class Paged(MutableMapping[str, Slot]):
             return None
         try:
             position = position_of(key)
-        except (TypeError, ValueError):  # no map has such a key
+        except TypeError, ValueError:  # no map has such a key
             return None
         block = blocks[self._near % len(blocks)]
         if not block.first <= position <= block.last:

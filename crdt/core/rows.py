@@ -252,7 +252,7 @@ def single_write(body: bytes | None) -> SingleWrite | None:
     """Return the write of a register that has one. For any other body, return None."""
     try:
         return _decode_register(body).objects.only.writes.only if body else None
-    except (msgspec.MsgspecError, ValueError):
+    except msgspec.MsgspecError, ValueError:
         return None
 
 
@@ -260,7 +260,7 @@ def single_author(body: bytes) -> tuple[str, SingleWrite] | None:
     """Like ``single_write``, with its actor."""
     try:
         register = _decode_register(body)
-    except (msgspec.MsgspecError, ValueError):
+    except msgspec.MsgspecError, ValueError:
         return None
     return register.actors[0], register.objects.only.writes.only
 
@@ -269,7 +269,7 @@ def single_values(bodies: Sequence[bytes | None]) -> Sequence[bytes | None]:
     """Return the packed value of each body that is a register with one write."""
     try:
         registers = _decode_registers(array_header(len(bodies)) + b"".join(bodies))  # type: ignore[arg-type]
-    except (msgspec.ValidationError, TypeError):  # one of them is something else, or None
+    except msgspec.ValidationError, TypeError:  # one of them is something else, or None
         return [None if write is None else write.value for write in map(single_write, bodies)]
     return [register.objects.only.writes.only.value for register in registers]
 
@@ -334,7 +334,7 @@ def are_usual(bodies: list[bytes], clock: Mapping[str, int]) -> bool:
             rows = [*map(decode_row, bodies)]
             return [*map(pack_unchecked, rows)] == bodies and _are_valid_rows(rows, clock)
         return _are_valid_registers([*map(_decode_register, bodies)], clock)
-    except (msgspec.MsgspecError, InvalidBytes, LookupError, TypeError, ValueError, RecursionError):
+    except msgspec.MsgspecError, InvalidBytes, LookupError, TypeError, ValueError, RecursionError:
         return False
 
 
@@ -385,7 +385,7 @@ def as_row(body: bytes) -> bytes:
     try:
         actors, ((_, entries),) = _decode_map(body)
         fields = [_field(name, kind, content) for name, kind, content in entries]
-    except (msgspec.ValidationError, InvalidBytes):
+    except msgspec.ValidationError, InvalidBytes:
         return body
     has_one_object_each = len({field.name for field in fields}) == len(fields)
     return (has_one_object_each and row_of(actors, fields)) or body

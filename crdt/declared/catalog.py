@@ -140,7 +140,7 @@ def remove_index(doc: DocumentWriter, key: str, name: str) -> None:
     for _, field, sql in _statements(doc, key):
         try:
             definition = definition_in(sql)
-        except (ValueError, IndexError):
+        except ValueError, IndexError:
             continue
         if isinstance(definition, IndexDefinition) and folded(definition.name) == folded(name):
             delete(doc, (CATALOG, key, field))

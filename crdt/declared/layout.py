@@ -80,7 +80,7 @@ class TableLayout(NamedTuple):
                 key = tuple(json.loads(id, object_hook=lambda raw: bytes.fromhex(raw["hex"])))
             else:
                 key = (id,)
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             return None
         return key if len(key) == len(self.key) and all(map(_is_key_part, key)) and self.id_of(key) == id else None
 

@@ -161,9 +161,8 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
         if len(raw) > LARGE_BODY_BYTES_MAX:
             raise InvalidBytes(f"malformed change: invalid change size: {len(raw)} bytes")
         try:
-            read = _decoders.change  # called as an attribute, Python 3.11 would look for a method each time
-            change: Change = read(raw)
-        except (msgspec.MsgspecError, RecursionError, ValueError):
+            change: Change = _decoders.change(raw)
+        except msgspec.MsgspecError, RecursionError, ValueError:
             # Decode it again in parts. That learns newly registered operations, or else raises a precise error.
             try:
                 _, actor, seq, hlc, raw_item = _standalone_decode(raw)
@@ -176,7 +175,7 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
             try:
                 what.ops[0].check(_NAMELESS)
                 return change
-            except (CrdtError, ValueError, OverflowError):
+            except CrdtError, ValueError, OverflowError:
                 pass  # the full check raises the proper error
         return _checked(change)
 
@@ -196,7 +195,7 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
         source = FrameBody(body)
         try:
             decoded = _decoders.body(body)
-        except (msgspec.MsgspecError, RecursionError, ValueError):
+        except msgspec.MsgspecError, RecursionError, ValueError:
             try:
                 raws = source.raws
             except (msgspec.MsgspecError, RecursionError, ValueError) as error:
@@ -211,7 +210,7 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
             if len(ops) == 1 and not item.names and not item.deps and type(ops[0]) not in _PACKED:
                 try:
                     ops[0].check(_NAMELESS)
-                except (CrdtError, ValueError, OverflowError):
+                except CrdtError, ValueError, OverflowError:
                     _checked(Change(actor, seq, hlc, item))
                     raise
                 # Snapshots hold no greater timestamp, but a later absolute step hides one from the check at the end.
@@ -335,7 +334,7 @@ def _explain(raw: Any, actor: str, seq: int, error: Exception) -> CrdtError:
                 tag = msgspec.msgpack.decode(op[0], type=int)
                 if tag >= 0 and tag not in OPERATIONS and all(tag != each.__struct_config__.tag for each in _PACKED):
                     return UnknownOperation(actor, seq, tag)
-    except (msgspec.MsgspecError, RecursionError, ValueError):
+    except msgspec.MsgspecError, RecursionError, ValueError:
         pass  # not even its shape is valid, so report the original error
     return InvalidBytes(f"malformed change: {error}")
 

@@ -73,7 +73,7 @@ def _untagged(value: Any, depth: int) -> Value:
         if key == "$bytes" and isinstance(inner, str):
             try:
                 return base64.b64decode(inner, validate=True)
-            except (binascii.Error, ValueError):
+            except binascii.Error, ValueError:
                 raise InvalidValue("invalid base64 data") from None
         if key in TAGS:
             raise InvalidValue(f"invalid value for {key}")

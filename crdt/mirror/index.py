@@ -566,7 +566,7 @@ class Index:
                     table.recount_times()
                     self._expire()
                 return table.counts.rows == rows  # a row that was missing may still be in the count
-            except (Failure, UnicodeDecodeError):
+            except Failure, UnicodeDecodeError:
                 return False
 
 

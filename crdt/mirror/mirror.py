@@ -256,6 +256,6 @@ class Mirror(Generic[IndexT]):
                 for name in self.database.names():
                     if name not in used:
                         self.database.drop(name)
-            except (Failure, UnicodeDecodeError, AttributeError):  # a damaged name need not be a text
+            except Failure, UnicodeDecodeError, AttributeError:  # a damaged name need not be a text
                 return False
             return True

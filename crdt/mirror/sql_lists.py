@@ -134,7 +134,7 @@ def boxed_list(parameter: Cell) -> Cell:
         return parameter
     try:
         items = msgspec.json.decode(parameter, type=list[Any])
-    except (msgspec.MsgspecError, RecursionError):
+    except msgspec.MsgspecError, RecursionError:
         return parameter
     boxed = [_box(it) if type(it) is float or (type(it) is str and "\0" in it) else it for it in items]
     return msgspec.json.encode(boxed).decode()

@@ -70,16 +70,3 @@ def replaced(text: str, replacements: Iterable[Replacement]) -> str:
         parts += [text[done : replacement.start], replacement.text]
         done = replacement.end
     return "".join([*parts, text[done:]])
-
-
-def with_strict_names(text: str) -> str:
-    """Put each name that has double quotes into backticks, in which SQLite never reads an unknown one as a string.
-
-    SQLite has a setting for this, which Python offers only from 3.12.
-    """
-    replacements = []
-    for token in tokens_of(text):
-        if token.name is not None and token.text.startswith('"'):
-            escaped = token.name.replace("`", "``")
-            replacements.append(Replacement(token.start, token.end, f" `{escaped}` "))
-    return replaced(text, replacements)

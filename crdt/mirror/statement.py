@@ -18,7 +18,7 @@ from gossamer.crdt.mirror.mirror_database import Connection, quoted
 from gossamer.crdt.mirror.sql_functions import add_functions
 from gossamer.crdt.mirror.sql_lists import uses_of
 from gossamer.crdt.mirror.sql_tables import ID_COLUMN
-from gossamer.crdt.mirror.sql_tokens import replaced, tokens_of, with_strict_names
+from gossamer.crdt.mirror.sql_tokens import replaced, tokens_of
 from gossamer.crdt.tables.columns import FIELDS_MAX
 
 STATEMENT_BYTES_MAX = 100_000
@@ -81,7 +81,9 @@ def check(text: str, parameters: int, fields: Fields) -> Checked:
             raise InvalidValue(f"{reason_of(wrong)}. {_READ_ONLY}. {_known(fields, named, obstacles)}") from None
         try:
             if '"' in text:
-                empty.execute(f"EXPLAIN {with_strict_names(text)}", [None] * parameters).close()
+                # By default SQLite reads an unknown name in double quotes as a string.
+                empty.setconfig(sqlite3.SQLITE_DBCONFIG_DQS_DML, False)
+                empty.execute(f"EXPLAIN {text}", [None] * parameters).close()
         except sqlite3.Error as wrong:
             raise InvalidValue(f"{reason_of(wrong)}. {_QUOTES}. {_known(fields, named, obstacles)}") from None
     width = 0
@@ -101,7 +103,7 @@ def check(text: str, parameters: int, fields: Fields) -> Checked:
 
 
 def _refuse_named_parameters(empty: Connection, text: str) -> None:
-    """Older versions of Python would bind a dict to ``:name`` as one value, which then matches nothing."""
+    """Raise for a parameter such as ``:name``, with advice that the error of ``sqlite3`` lacks."""
     asked: defaultdict[str, None] = defaultdict(lambda: None)
     with suppress(sqlite3.Error, ValueError):  # a `?` has no name, and the caller reports all other errors
         empty.execute(f"EXPLAIN {text}", asked).close()

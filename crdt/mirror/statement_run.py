@@ -194,7 +194,7 @@ def run_short(
             return _column_names(cursor, checked), _fetch(cursor)
         finally:
             cursor.close()
-    except (sqlite3.Error, UnicodeDecodeError):
+    except sqlite3.Error, UnicodeDecodeError:
         raise NotCurrent from None
     finally:
         connection.set_progress_handler(None, 0)

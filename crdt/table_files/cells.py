@@ -52,7 +52,7 @@ def is_json(cell: str) -> bool:
     """Whether a column of the kind "any" takes ``cell`` for JSON."""
     try:
         DECODER.decode(cell)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     except BadCell:
         pass

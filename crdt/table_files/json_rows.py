@@ -24,7 +24,7 @@ _BEGINNING = re.compile(r'\s*(\{\s*["}]|\[\s*[\]{])')
 _CONTENT = re.compile(r"\S")
 _UNCLOSED_STRING = re.compile(r'"(?:[^"\\]++|\\.)*+\\?\Z', re.DOTALL)
 _NO_BRACKET = re.compile(r"[^\[\]{}]+")
-# By the character at which the parser stops. Newer Pythons stop at a trailing comma, and older ones after it.
+# By the character at which the parser stops.
 _SYNTAX_REMEDIES = {
     **dict.fromkeys(",]}", "remove a trailing comma, or add what is missing"),
     **dict.fromkeys("/#", "remove the comment, since JSON has none"),
@@ -136,7 +136,7 @@ class _Scanner:
                 continue
             except BadCell as wrong:
                 problem = Problem(wrong.text, wrong.remedy, self._line)
-            except (ValueError, RecursionError):
+            except ValueError, RecursionError:
                 problem = Problem("a number is too long, or a value is nested too deeply", "correct it", self._line)
             else:
                 size = end - self._at

@@ -99,7 +99,7 @@ def _as_in_json(cell: Any, field: Column | None) -> Any:
     if type(cell) is str and field is not None and field.kind == "nested":
         try:
             return DECODER.decode(cell)
-        except (ValueError, RecursionError, BadCell):
+        except ValueError, RecursionError, BadCell:
             return cell  # the model refuses it
     return cell
 

@@ -133,7 +133,7 @@ class StoredColumn:
             stored = [it.get(key, *field.default) for it in plains] if field.default else [it[key] for it in plains]
             wanted: Any = self._cls | None if field.type.is_optional else self._cls
             values: list[Any] = msgspec.convert(stored, list[wanted])
-        except (KeyError, AttributeError, TypeError, ValueError, ArithmeticError, msgspec.ValidationError):
+        except KeyError, AttributeError, TypeError, ValueError, ArithmeticError, msgspec.ValidationError:
             return None
         return values
 

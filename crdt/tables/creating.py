@@ -89,7 +89,7 @@ class _Creator:
             size = len(_encode(packed(self.ops[start:])))
             if size <= bytes_max:
                 return size
-        except (InvalidValue, UnicodeEncodeError):
+        except InvalidValue, UnicodeEncodeError:
             pass
         del self.ops[start:]
         return None

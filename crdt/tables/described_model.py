@@ -43,7 +43,7 @@ class DescribedModel:
         try:
             self.outlined = outlined_model(outline_of(model).encode())
             audited = incomplete_fields(model)
-        except (ValueError, OverflowError, TypeError):  # a default, a limit or an enum cannot be stored
+        except ValueError, OverflowError, TypeError:  # a default, a limit or an enum cannot be stored
             self.outlined = outlined_model(_untyped_outline(model).encode())
             audited = set(model.forms)
         self.columns = {name: it for name, it in stored_columns(self.outlined).items() if name in model.forms}

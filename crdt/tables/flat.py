@@ -289,7 +289,7 @@ def _sizes(rows: list[tuple[Value, ...]]) -> list[int]:
             return []
         total = len(_encode(rows))
         return [total // len(rows)] * len(rows) if total <= CREATED_BYTES_MAX else [*map(len, map(_encode, rows))]
-    except (OverflowError, UnicodeError):
+    except OverflowError, UnicodeError:
         return []
 
 

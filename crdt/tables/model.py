@@ -343,7 +343,7 @@ def _require_size(plain: Value, bytes_max: int) -> None:
     """Raise ``Oversized``, which names the largest field."""
     try:
         sizes = {key: len(pack_unchecked(entry)) for key, entry in plain.items()}
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return  # the write has the better error
     if sum(sizes.values()) > bytes_max:
         error = Oversized(sum(sizes.values()), bytes_max)
@@ -530,7 +530,7 @@ def _is_normalised(change: Difference, plain: Value) -> bool:
     for step in _steps(change.path):
         try:
             plain = plain[str(step) if type(plain) is dict else step]
-        except (LookupError, TypeError):
+        except LookupError, TypeError:
             return False
     return not change.dropped and (type(change.given) is change.cls or change.given is None or change.cls is NoneType)
 
@@ -542,7 +542,7 @@ def _steps(path: str) -> tuple[str | int, ...]:
 def _is_equal(back: Any, record: Any) -> bool:
     try:
         return bool(back == record)
-    except (ValueError, ArithmeticError):  # arrays are neither equal nor unequal, and a signalling NaN raises
+    except ValueError, ArithmeticError:  # arrays are neither equal nor unequal, and a signalling NaN raises
         return False
 
 

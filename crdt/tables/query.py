@@ -171,7 +171,7 @@ def require_one_kind(field: str, examples: Mapping[str, str], wanted: Range | No
 def _is_inside(id: str, field: str, value: Any, wanted: Range) -> bool:
     try:
         return value in wanted
-    except (TypeError, ArithmeticError):
+    except TypeError, ArithmeticError:
         kind, _ = sort_key(value)
         require_one_kind(field, {kind: id}, wanted)
         raise

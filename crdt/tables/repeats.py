@@ -41,7 +41,7 @@ def shortest_assigned(mark: RegisterStore, path: Keys) -> int | None:
     key = key_for(list(path))
     try:
         return min(_decode_lengths(raw)[key] for _, _, raw in mark.writes)
-    except (msgspec.DecodeError, KeyError):
+    except msgspec.DecodeError, KeyError:
         return None
 
 

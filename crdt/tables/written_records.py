@@ -57,7 +57,7 @@ class WrittenRecords(dict[str, Value]):
             if plain is not ABSENT:
                 try:
                     index.ids.setdefault(getattr(model.converted(plain), field), {})[id] = None
-                except (InvalidValue, TypeError):
+                except InvalidValue, TypeError:
                     index.unknown[id] = None
         index.count = count
         return index

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import inspect
 import re
 import sys
+from annotationlib import Format, get_annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import reduce
@@ -15,11 +15,7 @@ from typing import Any, Self, TypeVar, get_args, get_origin, get_type_hints
 
 def annotations_of(owner: Any) -> dict[str, Any]:
     """The annotations of a function or of one class as they were written: text stays text."""
-    if sys.version_info >= (3, 14):
-        import annotationlib
-
-        return annotationlib.get_annotations(owner, format=annotationlib.Format.FORWARDREF)
-    return inspect.get_annotations(owner)
+    return get_annotations(owner, format=Format.FORWARDREF)
 
 
 class Unresolved:

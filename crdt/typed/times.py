@@ -35,7 +35,7 @@ def as_base(base: type, value: Any) -> Any:
     """Convert an instance of a subclass to ``base``. Raises ``TypeError`` if that would lose anything."""
     try:
         simple = rebuilt_as(base, base, value)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         raise _loss(value, base) from None
     has_attributes = any(not name.startswith("_") for name in getattr(value, "__dict__", ()))
     if has_attributes or value != simple:  # only the subclass knows of its finer units

@@ -56,7 +56,7 @@ class SequenceHandle(Container):
         try:
             actors, entries = msgspec.json.decode(anchor, type=_Anchor)
             runs = [ElementRun(actors[actor], edges) for actor, edges in entries]
-        except (msgspec.DecodeError, IndexError, TypeError, UnicodeError):
+        except msgspec.DecodeError, IndexError, TypeError, UnicodeError:
             raise InvalidValue(f"cursor_from() takes the `anchor` of a cursor, not {anchor!r:.80}") from None
         return self._cursor_of(runs)
 

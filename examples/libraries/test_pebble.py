@@ -17,7 +17,7 @@ def render_pages() -> None:
         while True:
             try:
                 finish_batch([pool.schedule(render, [page], timeout=3) for page in PAGES])
-            except (ProcessExpired, TimeoutError):
+            except ProcessExpired, TimeoutError:
                 continue
             except RuntimeError as error:
                 raise AssertionError(f"the whole pool is broken: {error}") from error

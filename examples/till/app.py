@@ -97,7 +97,7 @@ class Site:
         try:
             chosen = date.fromisoformat(request.query["day"]) if request.query.get("day") else None
             span_of(chosen or date.today())
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             raise web.HTTPBadRequest(text="Enter a day such as 2027-01-31.") from None
         response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
         await response.prepare(request)

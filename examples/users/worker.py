@@ -79,7 +79,7 @@ def hidden_errors() -> Iterator[None]:
     """Users see the error of a task, and that of a library may contain your keys. Only the log gets those."""
     try:
         yield
-    except (Fatal, RetryAfter):
+    except Fatal, RetryAfter:
         raise
     except Exception:
         logging.getLogger("writer").exception("a draft has failed")

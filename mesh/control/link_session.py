@@ -121,7 +121,7 @@ class LinkSession(Session):
             self._incoming.clear()
             try:
                 self.receive(*unpack(raw))
-            except (ValueError, TypeError, AttributeError):
+            except ValueError, TypeError, AttributeError:
                 self.close()
 
     def _end(self, cause: str = "") -> None:

@@ -65,7 +65,7 @@ class DiskReads:
             try:
                 answer = await self._context.request(member.id, HEADS, name, timeout=ASK_S)
                 answers[member.id] = msgspec.convert(answer, Heads)
-            except (MeshError, msgspec.ValidationError):
+            except MeshError, msgspec.ValidationError:
                 failures[member.id] += 1
                 await asyncio.sleep(RETRY_S)
 

@@ -66,7 +66,7 @@ def _follow_handler(context: Context, task_id: str) -> Iterator[None]:
     left: list[asyncio.Future[Any]] = []
     try:
         yield
-    except (Exception, asyncio.CancelledError):
+    except Exception, asyncio.CancelledError:
         left = [*jobs.running]
         raise
     finally:

@@ -112,7 +112,7 @@ class RestoreExtension(Extension):
             theirs = msgspec.convert(await self.context.request(member, POSITIONS, timeout=ASK_S), Positions)
         except AccessDenied:
             theirs = {}  # this member will never answer, so the writes that joining fetches have to suffice
-        except (MeshError, msgspec.ValidationError):
+        except MeshError, msgspec.ValidationError:
             return
         if all(self._spaces.positions.covers(stream, clock) for stream, clock in theirs.items()):
             self._compared.add(member)
@@ -141,7 +141,7 @@ class RestoreExtension(Extension):
         async def ask(member: NodeId) -> int:
             try:
                 return msgspec.convert(await context.request(member, TIME, timeout=ASK_S), int)
-            except (AccessDenied, msgspec.ValidationError):
+            except AccessDenied, msgspec.ValidationError:
                 return 0
 
         disks = [peer.id for peer in context.peers.values() if peer.has_disk and peer.is_present]

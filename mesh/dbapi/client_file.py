@@ -96,7 +96,7 @@ class ClientFile(Reopened):
         try:
             self._current = map_token(files.sql_current)
             self._readable = map_token(files.sql_readable)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
         try:
             connection = self.connection = files.connect_sql(timeout=self._calls.timeout_s, **self._options)

@@ -22,7 +22,7 @@ from gossamer.mesh.dbapi.session import Begins, Session
 if TYPE_CHECKING:
     from gossamer.mesh.blocking_types import BlockingClient
 
-LEGACY_TRANSACTION_CONTROL = -1  # as in ``sqlite3``, from Python 3.12
+LEGACY_TRANSACTION_CONTROL = -1  # as in ``sqlite3``
 _ISOLATION_LEVELS = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE")
 
 

@@ -74,7 +74,7 @@ class Listener:
                 await asyncio.sleep(0)  # a callback that writes to its own path must not hold the loop
         except AccessDenied as denial:
             log.warning("the on_change callback for %r has ended: %s", self._path, denial)
-        except (Closed, SpaceDropped):
+        except Closed, SpaceDropped:
             pass  # the program learns that from its own calls
         finally:
             await self._watch.aclose()
@@ -109,7 +109,7 @@ class Listener:
             result = self._callback(change)
             if inspect.isawaitable(result):
                 await result
-        except (Exception, SystemExit, asyncio.CancelledError):
+        except Exception, SystemExit, asyncio.CancelledError:
             if (task := running_task()) is not None and task.cancelling():
                 raise  # the node stops
             log.exception("the on_change callback for %r in space %r failed", self._path, self._replica.title)

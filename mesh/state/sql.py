@@ -101,7 +101,7 @@ class LiveQuery(Reader[T], Generic[T]):
         try:
             outcome = await self._statements.run_live(self._request, self._on_snapshot, is_repeat=self._is_repeat)
             await self._gate.wait()
-        except (Closed, SpaceDropped):
+        except Closed, SpaceDropped:
             self.end()
             return None
         self._is_repeat = True

@@ -140,7 +140,7 @@ class Gate:
             return
         try:
             shown = read_credential(credential)
-        except (msgspec.MsgspecError, RecursionError, ValueError):
+        except msgspec.MsgspecError, RecursionError, ValueError:
             raise BadCertificate(peer) from None
         # The peer's statements go into a separate set, so that a refused peer leaves nothing in this node's.
         claimed = Trust(self.trust.root.raw, self.trust.suite)

@@ -209,7 +209,7 @@ def _import_libraries(names: Sequence[str]) -> None:
             try:
                 with warnings.catch_warnings(action="ignore"):
                     importlib.import_module(name)
-            except (Exception, SystemExit, _NotShared):  # noqa: BLE001 - the child will meet it again, if it matters
+            except Exception, SystemExit, _NotShared:  # noqa: BLE001 - the child will meet it again, if it matters
                 failed.add(package)
     finally:
         sys.meta_path.remove(hook)

@@ -489,7 +489,7 @@ class SimLoop(IsolatedLoop):
         if (handler := self._handlers.get(owner)) is not None:
             try:
                 handler(self, context)
-            except (KeyboardInterrupt, SystemExit):
+            except KeyboardInterrupt, SystemExit:
                 raise
             except BaseException as error:  # noqa: BLE001 - recorded with its owner, and raised to the test
                 self.failures.append((owner, "in its exception handler", error))

@@ -36,7 +36,7 @@ def read_state(database: str) -> LogState:
     try:
         with Path(f"{database}-shm").open("rb", buffering=0) as index:
             state = LogState(*_INDEX.unpack(index.read(_INDEX.size)))
-    except (OSError, struct.error):
+    except OSError, struct.error:
         return LogState()
     return state._replace(page_bytes=1 << 16) if state.page_bytes == 1 else state
 

@@ -32,7 +32,7 @@ def _evaluate_class(kind: type, names: dict[str, object]) -> None:
     inner = {name: member for name, member in vars(kind).items() if issubclass(type(member), type)}
     local = {name: member for name, member in inner.items() if name not in names}
     local |= {parameter.__name__: parameter for parameter in vars(kind).get("__type_params__", ())}
-    with suppress(Exception):  # from Python 3.14 on, this evaluates them, and a name may exist only for type checkers
+    with suppress(Exception):  # this evaluates them, and a name may exist only for type checkers
         annotations = kind.__annotations__
         for field, hint in [*annotations.items()]:
             with suppress(Exception):  # an annotation is any expression

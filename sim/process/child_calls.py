@@ -27,9 +27,7 @@ from gossamer.sim.sockets.real_files import RealFile, open_file_of, open_null
 
 CHILDREN_MAX = 1000  # of one program at a time, with those whose status no parent has taken
 NEVER_STARTED = PIDS.stop  # the pid of a child whose program is missing; ``subprocess`` accepts that it has no status
-# How a child reports that it could not change its directory.
-_IS_CHDIR_NAMED = sys.version_info >= (3, 12, 2) or (3, 11, 8) <= sys.version_info < (3, 12)
-_NO_DIRECTORY = "noexec:chdir" if _IS_CHDIR_NAMED else "noexec"
+_NO_DIRECTORY = "noexec:chdir"  # how a child reports that it could not change its directory
 
 
 @host_stand_in(subprocess, "_fork_exec")

@@ -51,7 +51,7 @@ class Command(NamedTuple):
         elif self.kind == "code":
             # The line that starts a child of ``multiprocessing`` is not the app's, so no fault should target it.
             name = "<frozen multiprocessing>" if "--multiprocessing-fork" in self.arguments else "<string>"
-            code = textwrap.dedent(self.target) if sys.version_info >= (3, 14) else self.target
+            code = textwrap.dedent(self.target)
             exec(compile(code, name, "exec", dont_inherit=True), vars(sys.modules["__main__"]))
         else:
             exec(compile(sys.stdin.read(), "<stdin>", "exec", dont_inherit=True), vars(sys.modules["__main__"]))

@@ -116,7 +116,6 @@ class Semaphore:
 def _attach(lock: Any, semaphore: Semaphore) -> None:
     lock._semlock = semaphore
     lock._is_fork_ctx = False
-    lock.is_fork_ctx = False  # its name in Python 3.11.5
     lock._make_methods()
 
 

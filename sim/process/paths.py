@@ -251,7 +251,7 @@ def _call_on_path(scheduler: Scheduler, original: Function, use: Use, args: Any,
 
 
 for _name in ("exists", "lexists", "isdir", "isfile", "islink"):
-    if isinstance(getattr(os.path, _name), BuiltinFunctionType):  # on Windows, from Python 3.12 on
+    if isinstance(getattr(os.path, _name), BuiltinFunctionType):  # on Windows
         file_stand_in(os.path, _name)(_on_path)
 
 

@@ -372,7 +372,7 @@ def _settle(threads: Iterable[str]) -> None:
         for _ in range(round(SETTLE_S * 1000)):
             try:
                 state = Path(_THREADS, thread, "stat").read_bytes().rpartition(b")")[2].split()[0]
-            except (OSError, IndexError):
+            except OSError, IndexError:
                 break
             if state not in (b"R", b"D"):
                 break

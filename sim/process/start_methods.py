@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import pickle
 import sys
 from concurrent.futures import ProcessPoolExecutor
 from concurrent.futures import process as executors
@@ -11,7 +10,6 @@ from typing import Any
 
 from gossamer.sim.base.errors import NotSimulated
 from gossamer.sim.loop.border import NO_FORK
-from gossamer.sim.machine.ambient import REPLACEMENTS
 from gossamer.sim.process.children import Child
 from gossamer.sim.process.descriptors import real_number
 from gossamer.sim.process.modules import OWN_DEFAULTS, own_globals
@@ -24,34 +22,10 @@ from gossamer.sim.process.threads import number_future
 from gossamer.sim.sockets.real_files import open_null
 
 WORKERS = 4  # of a pool without a size; Python's default depends on the cores of the real machine
-_WARNING = "not simulated: fork. Children start as with 'spawn', and see no change that their parent made to a global"
-
-
-class _InsteadOfFork(context.SpawnProcess):
-    _start_method = None  # type: ignore[assignment]  # its own children get the default too
-
-    @staticmethod
-    def _Popen(child: Any) -> Any:
-        if REPLACEMENTS.running is not None:
-            REPLACEMENTS.running.warnings["fork"] = _WARNING
-        try:
-            return popen_spawn_posix.Popen(child)
-        except (pickle.PicklingError, AttributeError, TypeError) as error:  # what ``pickle`` raises
-            raise NotSimulated(
-                f"this child needs fork, but the simulator starts it as 'spawn' does, and cannot pickle it: {error}. "
-                "Define its target at the top level of a module, and pass arguments that can be pickled"
-            ) from None
-
-
-class _ContextInsteadOfFork(context.SpawnContext):
-    _name = "fork"  # ``get_start_method()`` returns what it does on Linux
-    Process = _InsteadOfFork
 
 
 _DEFAULT: Any = vars(context)["_default_context"]
 OWN_DEFAULTS[_DEFAULT, "_actual_context"] = None
-if _DEFAULT._default_context.get_start_method() == "fork":
-    OWN_DEFAULTS[_DEFAULT, "_default_context"] = _ContextInsteadOfFork()
 
 
 @stand_in(popen_forkserver, "Popen")
@@ -79,15 +53,7 @@ def _start(scheduler: Scheduler, original: Function, child: Any) -> None:
 
 @host_stand_in(spawn, "get_preparation_data")
 def _prepare(scheduler: Scheduler, original: Function, name: str) -> Any:
-    is_importing_main = getattr(process.current_process(), "_inheriting", False)
-    if is_importing_main and REPLACEMENTS.running is not None and "fork" in REPLACEMENTS.running.warnings:
-        raise NotSimulated(
-            "the simulator starts children as 'spawn' does, so each imports the main script, which would start "
-            "children again: put that code under `if __name__ == '__main__':`"
-        )
     data = original(name)
-    if isinstance(_DEFAULT._actual_context, _ContextInsteadOfFork):
-        del data["start_method"]  # the child would take it for a "fork" that the program has asked for
     own = own_globals(scheduler)
     if own is None or own.shares_main:  # the child would run the test again
         data.pop("init_main_from_name", None)

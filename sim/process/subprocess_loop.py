@@ -62,7 +62,7 @@ class SubprocessLoop(IsolatedLoop):
             self.owner.soon(reap)
         try:
             await waiter
-        except (SystemExit, KeyboardInterrupt):
+        except SystemExit, KeyboardInterrupt:
             raise
         except BaseException:
             transport.close()

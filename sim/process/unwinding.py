@@ -24,8 +24,7 @@ WAITS_MAX = 100  # per task or thread, each of which raises ``WorldEnded``
 STEPS_MAX = 500_000  # lines and calls, against a loop that neither waits nor fails
 
 # Python 3.15 crashes at an exception in a greenlet that was suspended before the first change of monitoring.
-if sys.version_info >= (3, 15):
-    sys.monitoring.restart_events()  # counts as that change, and traces nothing
+sys.monitoring.restart_events()  # counts as that change, and traces nothing
 
 
 class WorldEnded(BaseException):
@@ -83,7 +82,9 @@ def unwind_task(task: SimTask[Any]) -> None:
         with restoring_tracer():
             greenlet(contextvars.copy_context().run).switch(unwind)
     finally:
-        asyncio._set_running_loop(loop)  # a library's greenlet may have unwound ``asyncio.run``, and 3.14 checks this
+        asyncio._set_running_loop(
+            loop
+        )  # a library's greenlet may have unwound ``asyncio.run``, and asyncio checks this
         with suppress(RuntimeError):  # it has left by itself, to block
             asyncio._leave_task(loop, task)
         asyncio._set_running_loop(running)

@@ -56,7 +56,7 @@ def _entry_points() -> dict[str, Any]:
     """The callbacks by name, behind their wrappers in ``shield.c``."""
     try:
         shield = ctypes.CDLL(str(compiled("shield")))
-    except (SimError, OSError):
+    except SimError, OSError:
         return _CALLBACKS  # the server's library fails too, so the run warns
     entry_points = dict(_CALLBACKS)
     for name, callback in _CALLBACKS.items():

@@ -253,7 +253,7 @@ class Lockstep:
                 if pid not in self._status_files:
                     self._status_files[pid] = os.open(f"/proc/{pid}/status", os.O_RDONLY)
                 status = os.pread(self._status_files[pid], 8192, 0)
-            except (FileNotFoundError, ProcessLookupError):
+            except FileNotFoundError, ProcessLookupError:
                 return None
             state = status.partition(b"State:\t")[2][:1]
             if state not in b"STZ":  # Redis collects an ended child only at its next timer

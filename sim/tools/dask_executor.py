@@ -45,5 +45,5 @@ class DaskExecutor(Executor):
     def _has_workers(self) -> bool:
         try:
             return self._client.status == "running" and bool(self._client.nthreads())
-        except (OSError, RuntimeError):  # the scheduler has failed, or the client was closed meanwhile
+        except OSError, RuntimeError:  # the scheduler has failed, or the client was closed meanwhile
             return False

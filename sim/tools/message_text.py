@@ -43,7 +43,7 @@ class Describer:
         """Describe one message of a link. The text is empty for a message of another protocol."""
         try:
             parts = [self._frame(part, sender, receiver) for part in _frames(raw)]
-        except (ValueError, IndexError):
+        except ValueError, IndexError:
             is_msgpack_array = 0x91 <= raw[0] <= 0x9F
             return MessageText("upkeep", "handshake") if is_msgpack_array else MessageText("message", "")
         except Exception:  # noqa: BLE001 - the report also shows messages of Byzantine nodes and of newer versions

@@ -2,7 +2,8 @@
 
 The pools of the standard library do not fit. ``multiprocessing.Pool`` waits forever for the result of a dead worker.
 It also stops its workers while it holds the lock that they wait for, so one that gets SIGTERM just before that wait
-never runs its Python handler. ``ProcessPoolExecutor`` cannot end a running call before Python 3.14.
+never runs its Python handler. ``ProcessPoolExecutor`` can only end all of its workers together, and breaks
+for good when one dies.
 
 Here each worker has its own pipe, and the end of that pipe wakes either side. A dispatcher process feeds and
 replaces the workers while the caller is busy. A thread could not do that: a new worker takes ``__main__`` and the
@@ -66,7 +67,7 @@ class _Child:
         """Return the next answer, or ``ChildDied`` if the process has ended without one."""
         try:
             return self.pipe.recv()
-        except (EOFError, OSError):
+        except EOFError, OSError:
             self.pipe.close()
             return child_died(self.wait_for_exit(EXIT_S))
 

@@ -189,7 +189,7 @@ def test_maps_of_registers_are_no_work_for_the_garbage_collector():
     for number in range(1000):
         doc.map("all").map(str(number)).update({"number": number})
         doc.list("rows").append(Map).update({"number": number})
-    dicts = 2000 * gc.is_tracked({})  # from Python 3.14 on it looks at each
+    dicts = 2000  # the collector tracks each, also if it holds only plain values
     assert tracked() - before < 200 + dicts
 
 

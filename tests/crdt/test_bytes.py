@@ -58,7 +58,7 @@ def test_short_ways_of_the_check_agree_with_decoding_and_encoding() -> None:
             raw = bytes((first,)) + second + filler * size
             try:
                 is_canonical = pack(unpack(raw)) == raw
-            except (CrdtError, ValueError):
+            except CrdtError, ValueError:
                 is_canonical = False
             with contextlib.nullcontext() if is_canonical else pytest.raises(InvalidBytes):
                 check_packed(raw)

@@ -85,7 +85,7 @@ def test_a_fault_is_found_where_json_finds_it(value: Any, depth: int, added: str
     try:
         json.loads(text)
     except json.JSONDecodeError as fault:
-        # From Python 3.13 on, a comma before the end of an object has an error of its own.
+        # A comma before the end of an object has an error of its own.
         place = "line " if "trailing comma" in fault.msg else f"line {fault.lineno}, column {fault.colno}:"
         with pytest.raises(InvalidValue, match=place):
             scanned(text, depth)

@@ -110,7 +110,7 @@ def require_alive(doc: Document) -> None:
     ):  # fmt: skip
         try:
             act()
-        except (TypeClash, BoundExceeded, IndexError):
+        except TypeClash, BoundExceeded, IndexError:
             pass  # what a caller is told, not a defect
     for key in doc.live_keys():
         doc.delete(key)

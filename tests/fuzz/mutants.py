@@ -24,7 +24,7 @@ def bent(raw: bytes, rng: random.Random) -> bytes:
 def _bent_once(raw: bytes, rng: random.Random) -> bytes:
     try:
         whole = [msgpack.unpackb(raw, strict_map_key=False)]
-    except (ValueError, TypeError, msgpack.UnpackException, RecursionError):
+    except ValueError, TypeError, msgpack.UnpackException, RecursionError:
         return _bent_bytes(raw, rng)
     places = list(_places(whole))
     at_most = max(rng.randrange(len(places)), rng.randrange(len(places)))  # rather deep inside than at the outside
@@ -36,7 +36,7 @@ def _bent_once(raw: bytes, rng: random.Random) -> bytes:
         _bend(holder, at, places, rng)
     try:
         return bytes(msgpack.packb(whole[0], use_bin_type=True)) if whole else b""
-    except (ValueError, TypeError, OverflowError):
+    except ValueError, TypeError, OverflowError:
         return _bent_bytes(raw, rng)
 
 

@@ -170,10 +170,10 @@ def block(raw: bytes) -> None:
     try:
         keys, flags, bodies, format = _decode_inflated(raw)
         raw = _encode((keys, flags, zlib.compress(_encode(bodies)), format))
-    except (msgspec.MsgspecError, ValueError, RecursionError):
+    except msgspec.MsgspecError, ValueError, RecursionError:
         try:
             keys, flags = _decode_stored(_encode(msgspec.msgpack.decode(raw, type=list[msgspec.Raw])[:2]))
-        except (msgspec.MsgspecError, ValueError, RecursionError):
+        except msgspec.MsgspecError, ValueError, RecursionError:
             keys, flags = [], b""
     first, last = (position_of(keys[0]), position_of(keys[-1])) if keys else (b"", b"")
     live = sum(flag & LIVE for flag in flags)

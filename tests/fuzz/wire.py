@@ -79,7 +79,7 @@ def message(raw: bytes) -> None:
     """A link message. What was read says the same when it is told on."""
     try:
         read = decode_message(BOB.id, raw)
-    except (PeerFault, KindUnknown):
+    except PeerFault, KindUnknown:
         return
     assert decode_message(BOB.id, encode_message(read)) == read
 

@@ -286,7 +286,14 @@ node.run(lambda ann: [ann.counter("n").increment() for _ in range(1000)])
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="the system has no fork")
 def test_a_program_that_just_ends_keeps_what_it_wrote_and_a_fork_of_it_is_told(tmp_path: Path) -> None:
     """A fork (gunicorn --preload, a pool of processes) waited for ever; so did whoever stopped the node by atexit."""
-    command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", PROGRAM, str(tmp_path)]  # 3.12 warns of forks
+    command = [
+        sys.executable,
+        "-W",
+        "ignore::DeprecationWarning",
+        "-c",
+        PROGRAM,
+        str(tmp_path),
+    ]  # Python warns of forks
     done = subprocess.run(command, capture_output=True, text=True, timeout=60)
     assert (done.returncode, done.stderr) == (0, "")
     with Node("ann", data=tmp_path, listen="127.0.0.1:0", discovery=False) as node:
@@ -323,7 +330,6 @@ threading.Thread(target=serve).start()
 """
 
 
-@pytest.mark.skipif((3, 12) <= sys.version_info < (3, 12, 3), reason="it starts no thread after the main one")
 def test_a_node_runs_until_only_watching_threads_are_left() -> None:
     done = subprocess.run([sys.executable, "-c", THREADS], capture_output=True, text=True, timeout=60)
     assert (done.stdout, done.stderr) == ("7\nended\n", "")

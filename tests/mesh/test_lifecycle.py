@@ -342,13 +342,8 @@ async def main(data, how):
                 assert child.exitcode == 0
             elif not (child := os.fork()):
                 os.close(end)
-                if how == "stays":
-                    os.read(stay, 1)  # until the parent ends
-                    os._exit(0)
-                sys.exit(0)  # through all blocks, and the end of asyncio.run
-            elif how == "exits":
-                _, status = await asyncio.to_thread(os.waitpid, child, 0)
-                assert status == 0
+                os.read(stay, 1)  # until the parent ends
+                os._exit(0)
             ben.counter("n").increment()
             await ben.space().flush()
             assert {each.state for each in ann.members() if each.name != "own"} == {"alive"}
@@ -361,11 +356,9 @@ asyncio.run(main(*sys.argv[1:]))
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="the system has no fork")
-@pytest.mark.parametrize("how", ["stays", "exits", "own"])
+@pytest.mark.parametrize("how", ["stays", "own"])
 def test_a_fork_does_the_node_no_harm(how: str, tmp_path: Path) -> None:
     """A child said goodbye for its parent, kept its port and its directory, and made the parent's own stop wait."""
-    if how == "exits" and sys.version_info >= (3, 14):
-        pytest.skip("asyncio of Python 3.14 hangs in a child that ends by sys.exit, also without a node")
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", PROGRAM, str(tmp_path / "ben"), how]
     done = subprocess.run(command, capture_output=True, text=True, timeout=2 * WAIT_S)
     assert (done.returncode, done.stderr) == (0, "")

@@ -11,10 +11,6 @@ import pytest
 WAIT_S = 120.0  # only a failing test waits this long
 CTRL_C = "signal.raise_signal(signal.SIGINT)"
 
-needs_late_threads = pytest.mark.skipif(
-    (3, 12) <= sys.version_info < (3, 12, 3), reason="it starts no thread after the main one"
-)
-
 PROGRAM = """
 import asyncio, multiprocessing, signal, sys, threading
 from contextlib import ExitStack
@@ -83,12 +79,10 @@ def test_ctrl_c_stops_the_node(tmp_path: Path) -> None:
     assert output_of(tmp_path, f"start(open_node(), wait, own_block, poll)\n{CTRL_C}") == ["closed"] * 3
 
 
-@needs_late_threads
 def test_ctrl_c_leaves_time_for_last_writes(tmp_path: Path) -> None:
     assert output_of(tmp_path, f"program_end.GRACE_S = 3600\nstart(open_node(), finish)\n{CTRL_C}") == ["done"]
 
 
-@needs_late_threads
 def test_ctrl_c_leaves_threads_the_longest_grace_of_the_nodes(tmp_path: Path) -> None:
     assert output_of(tmp_path, f"hasty = open_node()\nstart(open_node(3600), finish)\n{CTRL_C}") == ["done"]
 
@@ -98,7 +92,6 @@ def test_the_grace_of_a_closed_node_does_not_delay_ctrl_c(tmp_path: Path) -> Non
     assert output_of(tmp_path, main) == ["closed"]
 
 
-@needs_late_threads
 def test_a_node_that_is_still_starting_stops_too(tmp_path: Path) -> None:
     main = """
 class Slow(Node):
@@ -114,7 +107,6 @@ start(None, lambda _: poll(ExitStack().enter_context(Slow(listen="127.0.0.1:0", 
     assert output_of(tmp_path, main + CTRL_C) == ["closed"]
 
 
-@needs_late_threads
 @pytest.mark.parametrize(
     "end", ["", "sys.exit()", "raise KeyError", f"import code; code.InteractiveConsole(globals()).push({CTRL_C!r})"]
 )
@@ -122,7 +114,6 @@ def test_any_other_end_lets_a_thread_wait_for_its_result(tmp_path: Path, end: st
     assert output_of(tmp_path, f"start(open_node(), finish)\n{end}") == ["done"]
 
 
-@needs_late_threads
 @pytest.mark.posix
 def test_a_child_process_that_returns_lets_its_threads_finish(tmp_path: Path) -> None:
     main = "multiprocessing.get_context('fork').Process(target=lambda: start(open_node(), finish)).start()"

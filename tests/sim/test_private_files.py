@@ -188,7 +188,7 @@ def has_a_loop(root):
     try:
         for link in filter(Path.is_symlink, entries(root)):
             link.stat() if link.exists() else link.resolve()
-    except (OSError, RuntimeError):
+    except OSError, RuntimeError:
         return True
     return False
 

@@ -85,7 +85,7 @@ def test_at_any_turn_of_uvloop_it_shows_nothing_and_leaves_nothing_open(door: Do
 
 
 async def test_what_fails_after_it_was_called_off_shows_nothing() -> None:
-    """From Python 3.14 on ``asyncio.shield`` logs it, with a traceback."""
+    """``asyncio.shield`` logs it, with a traceback."""
     loop, uncaught = asyncio.get_running_loop(), list[dict[str, Any]]()
     loop.set_exception_handler(lambda _, context: uncaught.append(context))
     transport = WebSocketTransport()

@@ -70,7 +70,7 @@ def slowly(raw: bytes) -> Any:
     try:
         value = msgpack.unpackb(raw, strict_map_key=True, ext_hook=lambda code, data: object())
         return value if encode_value(value) == raw else ValueRefused
-    except (ValueError, TypeError, msgpack.UnpackException):
+    except ValueError, TypeError, msgpack.UnpackException:
         return ValueRefused
 
 

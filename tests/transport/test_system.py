@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 import threading
 import time
 from collections.abc import AsyncIterator
@@ -235,7 +234,6 @@ async def test_spawned_tasks_end_by_cancel_and_by_close() -> None:
     assert asyncio.all_tasks() == {asyncio.current_task()}
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="no eager tasks")
 async def test_a_spawned_task_begins_after_the_call_also_where_tasks_are_eager(env: SystemEnv) -> None:
     """A short handler ended inside ``spawn``, and was then recorded as running: after 512 of them all were "busy"."""
     asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)  # type: ignore[attr-defined, unused-ignore]

@@ -60,12 +60,8 @@ async def test_close_flushes_and_tells_each_end_once(net: Net) -> None:
     assert one.conduit.backlog == other.conduit.backlog == 0
 
 
-async def test_each_end_is_told_where_abort_fails_on_a_closed_transport(net: Net, monkeypatch) -> None:
-    """On Python 3.11.2 it raises, as other methods of a TLS transport that was closed twice still do."""
+async def test_each_end_is_told_if_its_transport_is_closed_twice(net: Net) -> None:
     one, other = await net.open(await net.listen())
-    transport = type(inside.transport(one.conduit))
-    abort = transport.abort
-    monkeypatch.setattr(transport, "abort", lambda self: (self.get_write_buffer_size(), abort(self)))
     for each in one, other:
         inside.transport(each.conduit).close()
         inside.transport(each.conduit).close()
@@ -339,7 +335,6 @@ def test_the_package_alone_imports_no_aiohttp() -> None:
     subprocess.run([sys.executable, "-c", code], check=True, timeout=WAIT_S)
 
 
-@pytest.mark.posix  # the clock of Windows has steps of 16 ms before Python 3.13
 async def test_whoever_is_dear_to_handle_gets_half_of_the_loop(net: Net) -> None:
     """A member that flooded its link with small dear messages had the users of the node wait for seconds."""
     listener = await net.listen()

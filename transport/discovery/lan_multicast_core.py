@@ -190,7 +190,7 @@ class LanMulticastCore:
             return "bad_size"
         try:
             datagram, body = _decode(raw)
-        except (msgspec.MsgspecError, RecursionError, ValueError):
+        except msgspec.MsgspecError, RecursionError, ValueError:
             return "bad_shape"
         if body.version != VERSION or body.kind not in (ASK, ANSWER):
             return "other_version"

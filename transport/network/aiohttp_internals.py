@@ -61,7 +61,7 @@ class Connector(aiohttp.TCPConnector):
         places: list[Any] = [(*row, _scoped(address)) for *row, address in addr_infos]
         connecting = start_later(super()._wrap_create_connection(*args, addr_infos=places, **options), "connecting")
         try:
-            await asyncio.wait([connecting])  # ``shield`` would log an unawaited failure, from Python 3.14 on
+            await asyncio.wait([connecting])  # ``shield`` would log an unawaited failure
         except asyncio.CancelledError:
             self._let_go.add(connecting)
             patience = asyncio.get_running_loop().call_later(LET_GO_S, connecting.cancel)

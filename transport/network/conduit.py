@@ -20,7 +20,6 @@ from aiohttp import ClientError, ClientWebSocketResponse, WebSocketError, WSClos
 from gossamer.transport.address import is_public
 from gossamer.transport.base import CLOSED_BY_PEER, MESSAGE_BYTES_MAX, ignore
 from gossamer.transport.network.aiohttp_internals import send_now
-from gossamer.transport.network.sockets import abort
 from gossamer.transport.system.socket_users import other_user
 from gossamer.transport.tasks import resolve_if_pending, start_later
 
@@ -141,7 +140,7 @@ class WebSocketConduit(asyncio.BufferedProtocol):
             self._close_timer.cancel()
         self._queue.clear()
         self._queued_bytes = 0
-        abort(self._transport)
+        self._transport.abort()
 
     def _as_owner(self, work: Callable[..., None], *arguments: object) -> None:
         """Run ``work``, which calls the owner. An exception there ends the conduit, and ``run`` raises it."""
@@ -240,8 +239,8 @@ class WebSocketConduit(asyncio.BufferedProtocol):
     def _write(self, payload: bytes, kind: WSMsgType) -> None:
         try:
             send_now(self._socket, payload, kind)
-        except (OSError, ClientError):
-            abort(self._transport)  # ``connection_lost`` follows, and an unread message may have the reason
+        except OSError, ClientError:
+            self._transport.abort()  # ``connection_lost`` follows, and an unread message may have the reason
 
 
 def printable(text: str) -> str:

@@ -22,7 +22,7 @@ from functools import partial
 
 from aiohttp.web_protocol import RequestHandler
 
-from gossamer.transport.network.sockets import abort, tune_socket
+from gossamer.transport.network.sockets import tune_socket
 from gossamer.transport.runtime.process_forks import hold
 from gossamer.transport.system.network import close_quietly
 from gossamer.transport.tasks import resolve_if_pending, start_later
@@ -171,7 +171,7 @@ class Acceptor:
         self.counts[why] += 1
         self._forget(entry)
         if entry.transport is not None:
-            abort(entry.transport)
+            entry.transport.abort()
         entry.task.cancel()
         # The task cannot do this itself: if it has not started yet, none of its code will run.
         entry.task.add_done_callback(lambda _: entry.hang_up())

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import errno
 import socket
@@ -98,10 +97,3 @@ def clamp_window(sock: socket.socket, size: int) -> None:
     if option is not None:
         with contextlib.suppress(OSError):
             sock.setsockopt(socket.IPPROTO_TCP, option, size)
-
-
-def abort(transport: asyncio.Transport) -> None:
-    """Abort a connection, which may already be closed."""
-    # Python 3.11.2, as in Debian 12, raises this for a TLS transport that was closed twice.
-    with contextlib.suppress(AttributeError):
-        transport.abort()

@@ -15,8 +15,7 @@ Queue = SimpleQueue[Callable[[], None] | None]
 class WorkerThread:
     """A thread that runs functions one at a time, in order. They must not raise.
 
-    It starts at once, since Python 3.12 starts none while a program ends, and that is when a node commits its last
-    writes. It ends after ``end``, or with the last reference to this object.
+    It ends after ``end``, or with the last reference to this object.
     """
 
     def __init__(self, name: str) -> None:

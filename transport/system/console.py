@@ -61,7 +61,7 @@ def is_same_output(one: int, other: int) -> bool:
     if sys.platform == "win32" and not stat.S_ISREG(os.fstat(one).st_mode):
         try:
             return os.get_terminal_size(one) == os.get_terminal_size(other)  # a process has one console
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return False
     return os.path.sameopenfile(one, other)
 
@@ -77,7 +77,7 @@ def reaches_only_terminal(stream: TextIO) -> bool:
     """Whether ``stream`` is shown on a terminal, and is not also a log. Only then may it carry a token."""
     try:
         status = os.fstat(stream.fileno())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     if os.environ.get(_RELAY_VARIABLE) == str(os.getppid()):
         return stream.fileno() == 1 and not stat.S_ISREG(status.st_mode)  # unless the program has redirected it

@@ -42,7 +42,7 @@ class _TokenCheck:
         try:
             async with asyncio.timeout(TOKEN_S):
                 given = await reader.readexactly(len(self._token))
-        except (OSError, asyncio.IncompleteReadError, asyncio.CancelledError):  # asyncio would log a cancellation
+        except OSError, asyncio.IncompleteReadError, asyncio.CancelledError:  # asyncio would log a cancellation
             given = b""
         self._waiting.pop(writer, None)
         if hmac.compare_digest(given, self._token):

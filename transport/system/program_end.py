@@ -114,13 +114,9 @@ def at_program_end(callback: Callable[[], None], is_needed: Callable[[], bool], 
             return
         deadline = time.monotonic() + max(GRACE_S, grace_s()) if was_interrupted else math.inf
         atexit.register(call)  # Ctrl-C ends Python's wait for threads
-        try:
-            # The main thread cannot wait here: others may wait for it, and it has yet to end the idle threads of pools.
-            threading.Thread(target=call_after_threads, args=[deadline], name=f"{OWN_PREFIX}-end", daemon=False).start()
-        except RuntimeError:  # Python 3.12.0 to 3.12.2 start no thread once the main thread has returned
-            call()
-        else:
-            _outlives_main.set()
+        # The main thread cannot wait here: others may wait for it, and it has yet to end the idle threads of pools.
+        threading.Thread(target=call_after_threads, args=[deadline], name=f"{OWN_PREFIX}-end", daemon=False).start()
+        _outlives_main.set()
 
     threading._register_atexit(on_main_ended)  # type: ignore[attr-defined]  # runs before that of concurrent.futures
 

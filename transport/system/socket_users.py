@@ -57,7 +57,7 @@ def other_user(own: tuple[Any, ...] | None, peer: tuple[Any, ...] | None) -> int
                     _, row_local, row_remote, state, _, _, _, user, *_ = row.split()
                     if row_local in local and row_remote in remote and state == _ESTABLISHED:
                         return None if int(user) == os.geteuid() else int(user)
-        except (FileNotFoundError, PermissionError):  # without IPv6, or in a sandbox that hides /proc
+        except FileNotFoundError, PermissionError:  # without IPv6, or in a sandbox that hides /proc
             continue
         except OSError:  # as when no file descriptor is free, which must not admit anyone
             return UNKNOWN_USER
@@ -75,7 +75,7 @@ def _has_socket(local: tuple[bytes, int], remote: tuple[bytes, int]) -> bool:
         )
         names = (line[1:] for line in listed.stdout.decode("ascii").splitlines() if line.startswith("n"))
         return any([*map(_end, name.split("->"))] == [local, remote] for name in names if "->" in name)
-    except (OSError, ValueError, subprocess.TimeoutExpired):
+    except OSError, ValueError, subprocess.TimeoutExpired:
         return False
 
 

@@ -130,7 +130,7 @@ def create(key_file: Path, spare: Path | None, mesh: str, lifetime: str, as_json
     write_key(key_file, key)
     try:
         write_key(spare, spare_key)
-    except (ControlError, OSError):
+    except ControlError, OSError:
         key_file.unlink()
         raise
     Output(json=as_json).value(

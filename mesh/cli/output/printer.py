@@ -101,7 +101,7 @@ def complain(text: str, remedy: str = "") -> None:
     try:
         sys.stderr.write(line + "\n")
         sys.stderr.flush()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         pass  # standard error is closed, or the disk is full; the exit code still reports the failure
 
 

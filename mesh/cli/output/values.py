@@ -75,7 +75,7 @@ def _tagged(fields: dict[str, Any]) -> Any:
         return fields
     try:
         return binascii.a2b_base64(fields["$bytes"], strict_mode=True)
-    except (binascii.Error, TypeError, ValueError):
+    except binascii.Error, TypeError, ValueError:
         raise ValueUnreadable('{"$bytes": …} needs base64 text') from None
 
 

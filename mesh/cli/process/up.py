@@ -256,7 +256,7 @@ def _this_start(options: UpOptions, name: str) -> Start | None:
     try:
         given = given_options(ctx, configuration, dict(os.environ))
         folder = Path.cwd()
-    except (InvalidUrl, FileNotFoundError):  # the working folder may have been deleted
+    except InvalidUrl, FileNotFoundError:  # the working folder may have been deleted
         return None
     root = ctx.find_root().command
     up = root.get_command(ctx, "up") if isinstance(root, click.Group) else None

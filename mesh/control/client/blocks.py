@@ -146,7 +146,7 @@ class Block:
             self._enter()
             yield
             await self._commit()
-        except (Exception, asyncio.CancelledError):
+        except Exception, asyncio.CancelledError:
             self._fail()
             await self._end()
             raise

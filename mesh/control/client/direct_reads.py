@@ -78,7 +78,7 @@ class DirectReads:
                     continue
                 try:
                     grant = self._replace(target.space, Grant(session, MirrorReader(files, epoch), set()))
-                except (OSError, ValueError):
+                except OSError, ValueError:
                     break
             grant.tables.add(identity)
             return True

@@ -261,7 +261,7 @@ def running(
         try:
             with Client(data) as client:
                 status = client.ask("status", wait=5.0, with_test_run=test_run is not None)
-        except (NoNode, ConnectionLost):
+        except NoNode, ConnectionLost:
             continue  # left over from a crash, or just ending
         except OutdatedNode as outdated:
             failure = outdated

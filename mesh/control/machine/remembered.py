@@ -56,7 +56,7 @@ def recall(data: Path) -> Remembered:
         return msgspec.convert(json.loads((data / FILE).read_bytes()), Remembered)
     except OSError:
         return Remembered()  # the node reports a directory that it cannot read
-    except (ValueError, msgspec.ValidationError):
+    except ValueError, msgspec.ValidationError:
         log.warning("%s is damaged, and is ignored; start the node once with its former options", data / FILE)
         return Remembered()
 

@@ -225,6 +225,6 @@ def digest_of(plain: Value) -> bytes:
         return b""
     try:
         raw = canonical(plain)
-    except (ValueError, OverflowError):  # a counter has grown beyond 64 bits
+    except ValueError, OverflowError:  # a counter has grown beyond 64 bits
         raw = pack_record(plain)
     return hashlib.blake2b(raw, digest_size=DIGEST_BYTES).digest()

@@ -63,7 +63,7 @@ class PooledServerSession(Session, asyncio.Protocol):
             del incoming[:end]
             try:
                 self.receive(*unpack(raw))
-            except (ValueError, TypeError):
+            except ValueError, TypeError:
                 self.close()
 
     def eof_received(self) -> None:

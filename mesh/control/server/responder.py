@@ -109,7 +109,7 @@ async def _answer(node: CoreNode, request: ControlRequest, channel: Channel, che
         try:
             check()
             await channel.send(item)
-        except (Exception, asyncio.CancelledError):
+        except Exception, asyncio.CancelledError:
             await items.aclose()
             raise
     return None

@@ -153,7 +153,7 @@ class ControlServer:
                     return
                 session.write({"error": "Busy", "text": "this node has no such session, or too many connections"})
             await self._discard_input(reader, writer)
-        except (OSError, asyncio.IncompleteReadError):
+        except OSError, asyncio.IncompleteReadError:
             pass  # the command disconnected
         except asyncio.CancelledError:
             pass  # the node stops; the client sees the connection close

@@ -137,7 +137,7 @@ async def _stream(
                     if lost.was_sent:
                         raise AnswerLost(member, capability) from None
                     raise
-                except (asyncio.CancelledError, GeneratorExit):
+                except asyncio.CancelledError, GeneratorExit:
                     _interrupt(conversation)
                     raise
 

@@ -76,7 +76,7 @@ class WarmingUp(ControlRequest, frozen=True, tag="warming-up"):
                     if await AsyncClient(directory).ask("warming-up"):
                         return True
                     agents.awaited_crew.discard(directory)
-        except (TimeoutError, ControlError):
+        except TimeoutError, ControlError:
             return True  # that node may still be importing its program
         return agents.is_warming_up
 

@@ -109,7 +109,7 @@ def _compiled_form(code: CodeType, module: dict[str, Any]) -> list[Any]:
 def _tree_digest(source: _Source) -> bytes:
     try:
         module, function_lines = _parse(source.text)
-    except (SyntaxError, ValueError, RecursionError):
+    except SyntaxError, ValueError, RecursionError:
         # The file is no Python, or was replaced after its import.
         return digest(source)
     # The number of functions above it distinguishes two functions of one module.

@@ -49,7 +49,7 @@ async def pools(node: CoreNode, agents: list[AgentRecord]) -> list[Pool]:
         async with turns:
             try:
                 return msgspec.convert(await node.request(of, LOAD, timeout=ANSWER_S), Load)
-            except (MeshError, msgspec.ValidationError):
+            except MeshError, msgspec.ValidationError:
                 return {}
 
     asked = sorted({each.node.id for each in agents if each.capabilities and not each.stale})

@@ -28,7 +28,7 @@ def zone_of(given: str | tzinfo) -> tzinfo:
         raise ValueError('the local time zone may differ between nodes: name one, such as "Europe/Berlin"')
     try:
         return _newest(ZoneInfo(given))
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         raise ValueError(_why_unknown(given)) from None
 
 

@@ -76,7 +76,7 @@ def read_entry(line: bytes | str) -> AuditEntry | None:
     try:
         json.loads(line, object_pairs_hook=_require_unique)  # a reader would see the first value, and this the last
         return _decode_entry(line)
-    except (msgspec.MsgspecError, ValueError, RecursionError):
+    except msgspec.MsgspecError, ValueError, RecursionError:
         return None
 
 

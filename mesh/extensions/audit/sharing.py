@@ -148,7 +148,7 @@ class Sharing:
         try:
             proof = decode(request.body, type=Proof)
             node = str(request.sender)
-        except (msgspec.MsgspecError, ValueError):
+        except msgspec.MsgspecError, ValueError:
             return None
         if proof.head.node != node or not proof.head.is_authentic(self._context.identity.suite):
             return None

@@ -277,7 +277,7 @@ async def report_of(context: Context, member: NodeId) -> Report | None:
         return BackupExtension.of(context.node).report()
     try:
         return msgspec.convert(await context.request(member, REPORT_REQUEST, timeout=ASK_S), Report)
-    except (MeshError, msgspec.ValidationError):
+    except MeshError, msgspec.ValidationError:
         return None
 
 

@@ -43,7 +43,7 @@ async def list_all(context: Context, request: str, kind: str) -> tuple[list[Head
                         for header in decode_headers(page):
                             if header.id not in found or supersedes(header, found[header.id]):
                                 found[header.id] = header
-        except (MeshError, TimeoutError):
+        except MeshError, TimeoutError:
             silent.append(member)
 
     members = [peer.id for peer in context.peers.values() if peer.state != "left" and context.rights.may_write(peer.id)]

@@ -46,7 +46,7 @@ class Agreement:
             try:
                 async with asyncio.timeout(min(timeout, ASK_S)), slots:
                     answer = await context.request(member, USED_STORE, timeout=ASK_S)
-            except (MeshError, TimeoutError):
+            except MeshError, TimeoutError:
                 return UNKNOWN
             return None if answer is None else str(answer)
 

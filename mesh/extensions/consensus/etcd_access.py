@@ -137,7 +137,7 @@ class OwnEtcd:
         create = Transaction((Compare(ID_KEY, "created", 0),), (Put(ID_KEY, new),), (Get(ID_KEY),))
         try:
             outcome = await self.backend.transact(create, timeout=timeout)
-        except (OutcomeUnknown, ConsensusRefused):
+        except OutcomeUnknown, ConsensusRefused:
             return former
         return next((entry.value for entry in outcome.found if entry), new).hex()
 

@@ -333,7 +333,7 @@ def demo(as_json: bool, web: str | None) -> int:
         if as_json:
             out.value({"event": "done", "ok": False, "text": failed.text})
         raise
-    except (KeyboardInterrupt, asyncio.CancelledError):
+    except KeyboardInterrupt, asyncio.CancelledError:
         complain("the demo was interrupted; its processes and files were removed", "run it again: gossamer demo")
         return 1
     return 0

@@ -53,7 +53,7 @@ def _unchanged(record: Path, folder: Path) -> dict[str, list[int]]:
     """Return the ``_stamp`` of each file that is still as a run has written it."""
     try:
         stamps = dict(json.loads(record.read_bytes()))
-    except (FileNotFoundError, ValueError, TypeError):
+    except FileNotFoundError, ValueError, TypeError:
         return {}
     unchanged = {}
     for name, stamp in stamps.items():

@@ -151,7 +151,7 @@ class Catalog:
     async def _try_fetch(self, member: NodeId) -> bool:
         try:
             return await self._fetch(member)
-        except (MeshError, TimeoutError):
+        except MeshError, TimeoutError:
             return False  # that member reports its digest again
 
     async def _fetch(self, member: NodeId) -> bool:

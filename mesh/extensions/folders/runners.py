@@ -82,7 +82,7 @@ async def prepare_runners(catalog: Catalog, runners: list[NodeId], stamp: int, r
         try:
             jobs = await catalog.context.request(runner, PREPARE, [stamp, restart], timeout=ANSWER_S)
             return msgspec.convert(jobs, list[tuple[str, str]])
-        except (MeshError, msgspec.ValidationError):
+        except MeshError, msgspec.ValidationError:
             return []  # its outcome shows whether it has restarted
 
     answers = await asyncio.gather(*map(prepare, runners))

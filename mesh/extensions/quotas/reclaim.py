@@ -152,7 +152,7 @@ class Reclaimer:
             try:
                 async with asyncio.timeout(RECLAIM_S):
                     await self._reclaim()
-            except (MeshError, TimeoutError):
+            except MeshError, TimeoutError:
                 self._retry_at = self._context.clock() + RETRY_S
                 self._withdraw()
             except asyncio.CancelledError:  # not ``finally``: that also runs when a closed loop's tasks are collected

@@ -365,7 +365,7 @@ class Repair:
                 self.compare(key)
             remaining = [key for key in keys if key not in self._queue and key not in self._running]
             await self._change_all([self._store.open[key].header for key in remaining if key in self._store.open])
-        except (MeshError, StorageFault):
+        except MeshError, StorageFault:
             self._due.update(dict.fromkeys(keys))
         self._start_workers()
 
@@ -417,7 +417,7 @@ class Repair:
                 self._running.add(key)
                 try:
                     is_done = await self._repair(key, hints)
-                except (MeshError, StorageFault):
+                except MeshError, StorageFault:
                     is_done = False
                 finally:
                     self._running.discard(key)

@@ -30,7 +30,7 @@ async def find_task(tasks: Tasks, text: str) -> TaskHandle:
     if len(text) >= ID_CHARS and _LIKE_AN_ID.fullmatch(text):
         try:
             return await _read(tasks, text)
-        except (UnknownTask, KeepersUnreachable):
+        except UnknownTask, KeepersUnreachable:
             if not (matches := [*await tasks.list(key=text)]):
                 raise
     elif _LIKE_AN_ID.fullmatch(text):

@@ -112,7 +112,7 @@ class Push:
                     for each in bodies:
                         pauses = list(TRIES_S) if await self._send(config, each, pauses) else []
                     self._targets.sent(id, name, view.seq)
-        except (TaskNotFoundError, UnknownTask, StopAsyncIteration):
+        except TaskNotFoundError, UnknownTask, StopAsyncIteration:
             log.info("the task %s was removed, so its push target %r gets no more notifications", id, name)
         except (A2AError, MeshError) as failed:
             log.warning("cannot watch the task %s; its push target %r will be notified later: %s", id, name, failed)

@@ -87,5 +87,5 @@ def unpacked(value: Any) -> Any:
         return None
     try:
         return KINDS[value[RAW]].FromString(value["bytes"])
-    except (DecodeError, TypeError):
+    except DecodeError, TypeError:
         return None

@@ -112,7 +112,7 @@ class Archiver:
             try:
                 async with asyncio.timeout(DATABASE_S):
                     return query.select(newest(rows + await database.find(query)))
-            except (AdapterError, TimeoutError):
+            except AdapterError, TimeoutError:
                 silent.append(str(database.url))
                 return rows
 

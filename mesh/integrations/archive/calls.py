@@ -58,6 +58,6 @@ class Calls:
 def _bounded(value: Any) -> Any:
     try:
         size = len(encode(value))
-    except (OverflowError, RecursionError, TypeError, ValueError):  # the call itself fails with it
+    except OverflowError, RecursionError, TypeError, ValueError:  # the call itself fails with it
         return None
     return value if size <= INLINE_BYTES_MAX else {"$large": size}

@@ -84,7 +84,7 @@ def checked_query(now_ms: int, *, since: float | timedelta | datetime | None = N
     for name, given in fields.items():
         try:
             _validated({name: given})
-        except (OverflowError, TypeError, ValueError):
+        except OverflowError, TypeError, ValueError:
             raise ValueError(f"{EXPECTED.get(name, f'{name} is a time or position')}, not {given!r:.80}") from None
     query = _validated(fields)
     if query.kind in STATES and (wrong := [each for each in query.states if each not in STATES[query.kind]]):

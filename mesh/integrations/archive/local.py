@@ -194,7 +194,7 @@ class LocalArchive:
             for last_seq, item in _batch(db.execute(select, (self.sent_seq, count))):  # noqa: B007 - as above
                 try:
                     rows += [row_of(item), *events_of(item)]
-                except (ValueError, RecursionError):
+                except ValueError, RecursionError:
                     damaged += 1
             return rows, damaged, last_seq
 

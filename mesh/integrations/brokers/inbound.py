@@ -158,7 +158,7 @@ class _Session:
         try:
             done, _ = await asyncio.wait(loops, return_when=asyncio.FIRST_COMPLETED)
             next(each for each in loops if each in done).result()
-        except (Exception, asyncio.CancelledError):  # not when it is collected, after its loop was closed
+        except Exception, asyncio.CancelledError:  # not when it is collected, after its loop was closed
             self._is_over = True
             self._changed.set()
             await cancel_and_wait((*loops, *self._tasks))
@@ -371,7 +371,7 @@ class _Session:
                     await flow.context.node.publish(topic, body, cause=cause)
                     publications.popleft()
                     flow.counts.delivered += 1
-            except (Exception, asyncio.CancelledError):
+            except Exception, asyncio.CancelledError:
                 flow.lose(len(publications), "the route was interrupted after it had acknowledged the messages")
                 raise
             finally:

@@ -266,7 +266,7 @@ class RabbitBroker(Broker):
                     f"RabbitMQ refused the user {url.user or 'guest'!r} or its password",
                     f"Write amqp://USER@HOST, and give the password by password_file= or in {url.password_variable}",
                 ) from None
-            except (aiormq.InvalidFrameError, AMQPInternalError):
+            except aiormq.InvalidFrameError, AMQPInternalError:
                 # The server has closed the connection after the login, and the client drops its reason.
                 raise AdapterError(
                     f"RabbitMQ refused the virtual host {url.path or '/'!r} to the user {url.user or 'guest'!r}",

@@ -57,7 +57,7 @@ async def _ask(context: Context, machine: Member, versions: str) -> dict[str, An
     try:
         answer = await context.request(machine.id, protocol.DESCRIBE, timeout=protocol.DESCRIBE_S)
         found = msgspec.convert(answer, Description)
-    except (AnswerLost, NotReached, RequestTimeout):
+    except AnswerLost, NotReached, RequestTimeout:
         return _details(Description(), "unknown", "it does not answer: check that it is awake and on this network")
     except (MeshError, msgspec.ValidationError) as error:
         return _details(Description(), "unknown", f"it reports no details: {error}")

@@ -59,7 +59,7 @@ def name_and_version(distribution: Distribution) -> tuple[str, str] | None:
     try:
         metadata = distribution.metadata
         name, version = metadata["Name"], metadata["Version"]
-    except (OSError, KeyError, TypeError, ValueError):
+    except OSError, KeyError, TypeError, ValueError:
         return None
     return (name, version) if name and version else None
 

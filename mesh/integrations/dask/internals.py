@@ -63,7 +63,7 @@ def check() -> None:
     for target, names in USED.items():
         try:
             found = resolve_name(target)
-        except (ImportError, AttributeError):
+        except ImportError, AttributeError:
             raise RuntimeError(explain_missing(target)) from None
         if missing := names and sorted(set(names) - _names_of(found)):
             raise RuntimeError(explain_missing(f"{missing[0]!r} in {target}"))

@@ -108,7 +108,7 @@ def _find_modules(declared: Iterable[str], sent_folder: Path) -> Iterator[tuple[
 def _spec_of(name: str) -> ModuleSpec | None:
     try:
         spec = find_spec(name)
-    except (ImportError, ValueError):  # the program has made that module itself
+    except ImportError, ValueError:  # the program has made that module itself
         return None
     return spec if spec is not None and spec.name == name else None  # an alias is listed under its real name
 

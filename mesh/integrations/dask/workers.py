@@ -327,7 +327,7 @@ class ReportingNanny(Nanny):
             # If it was running nothing, all its items stay suspects. Otherwise it could crash forever.
             if record["running"]:
                 self.log_event(CRASH_TOPIC, record)
-        # In Dask 2024.1, the wait for a worker that has crashed at once can consume the next one's start message.
+        # Dask's wait for a worker that has crashed at once can consume the next one's start message.
         # That worker then counts as starting forever, and a restart hangs.
         async with self._instantiating:
             return await super().instantiate()

@@ -329,5 +329,5 @@ def _canonical(text: str) -> str:
     """One spelling for all JSON texts of the same value. Any other text stays."""
     try:
         return json.dumps(json.loads(text, parse_int=float), sort_keys=True)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return text.strip()

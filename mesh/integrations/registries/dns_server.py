@@ -24,7 +24,7 @@ async def ask(servers: Sequence[tuple[str, int]], name: str) -> list[str]:
     async def addresses(kind: str) -> list[str]:
         try:
             return [each.address for each in await resolver.resolve(name, kind, lifetime=LIFETIME_S)]
-        except (NXDOMAIN, NoAnswer):
+        except NXDOMAIN, NoAnswer:
             return []
         except DNSException as failed:
             errors.append(failed)

@@ -96,5 +96,5 @@ def from_json(raw: bytes) -> RegistryEntry:
     """Decode an entry. Any other data under the same prefix gives an entry without addresses."""
     try:
         return msgspec.json.decode(raw, type=RegistryEntry)
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return RegistryEntry(())

@@ -113,7 +113,7 @@ def decode_awareness(payload: bytes) -> list[Awareness]:
             raise InvalidMessage(f"an awareness state must be at most {PRESENCE_BYTES_MAX} bytes")
         try:
             json.loads(entry.state.decode(), parse_constant=_refuse)  # it would otherwise raise in every browser
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             raise InvalidMessage("malformed Yjs message: an awareness state is not JSON") from None
     return entries
 

@@ -249,7 +249,7 @@ def read_envelope(about: bytes, sender: NodeId) -> Envelope | None:
     """Return the envelope of ``sender``, if ``about`` has a valid one. This is much faster than ``read_about``."""
     try:
         envelope = _only_envelope.decode(about).sent
-    except (msgspec.MsgspecError, RecursionError, ValueError):
+    except msgspec.MsgspecError, RecursionError, ValueError:
         return None
     return envelope if envelope is not None and sender.startswith(envelope.sender) else None
 

@@ -278,7 +278,7 @@ class Outbox:
         again = DurableMessage(bytes(to), b"", 0, 0, dead.body, now, about=dead.about, name=name)
         try:
             return await self._store(again, [dead_range(dead)])
-        except (MemberGone, OutboxFull, StorageFailed):
+        except MemberGone, OutboxFull, StorageFailed:
             self.dead.keep(dead)
             raise
 

@@ -220,7 +220,7 @@ class Relay:
         except KindUnknown:
             self._drop(DropReason.UNKNOWN_KIND)
             return
-        except (nacl.exceptions.CryptoError, PeerFault):
+        except nacl.exceptions.CryptoError, PeerFault:
             self._drop(DropReason.SEAL_BROKEN)  # no node is blamed, since it may be the sender or any relay
             return
         self.heard(sender, peer)

@@ -97,7 +97,7 @@ class Envelopes:
             if pair_key is None or (wrapped := envelope.keys.get(self._me[:ID_BYTES])) is None:
                 return None
             return _decrypt(envelope.box, author, cover, _decrypt(wrapped, author, cover, pair_key))
-        except (msgspec.MsgspecError, nacl.exceptions.CryptoError, RecursionError, ValueError):
+        except msgspec.MsgspecError, nacl.exceptions.CryptoError, RecursionError, ValueError:
             return None
 
     def _key(self, cover: str) -> _Key:

@@ -151,7 +151,7 @@ class TopicReaders:
             return
         try:
             items = _decode_items(frame.body)
-        except (msgspec.MsgspecError, UnicodeDecodeError, ValueError):
+        except msgspec.MsgspecError, UnicodeDecodeError, ValueError:
             items = []
         if len(items) != frame.count:
             self.lose(frame.count, DropReason.INVALID_MESSAGE)

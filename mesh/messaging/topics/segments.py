@@ -63,7 +63,7 @@ def topics_in(frame: SignedFrame) -> list[str]:
     """The distinct topics of another node's frame. Empty, if it is not well formed."""
     try:
         return [*dict.fromkeys([item.topic for item in _items(frame.body)])]
-    except (msgspec.MsgspecError, ValueError, RecursionError):
+    except msgspec.MsgspecError, ValueError, RecursionError:
         return []
 
 
@@ -75,7 +75,7 @@ def first_item(frame: SignedFrame) -> tuple[str, SegmentSummary | None]:
     """The topic of the frame's first message, and its summary. Neither, if it is not well formed."""
     try:
         item = _items(frame.body)[0]
-    except (msgspec.MsgspecError, ValueError, IndexError, RecursionError):
+    except msgspec.MsgspecError, ValueError, IndexError, RecursionError:
         return "", None
     return item.topic, item.summary
 

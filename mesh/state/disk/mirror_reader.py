@@ -69,7 +69,7 @@ class MirrorReader:
                     if self._token[:] == token:
                         raise
             return self._in_transaction(connection, work)
-        except (Failure, UnicodeDecodeError, msgspec.DecodeError):  # the node finds and repairs any damage
+        except Failure, UnicodeDecodeError, msgspec.DecodeError:  # the node finds and repairs any damage
             self._close(connection)
             raise NotCurrent from None
         finally:

@@ -310,7 +310,7 @@ class Indexes:
             return
         try:
             index.resume(self._state.doc)
-        except (Failure, ValueError, KeyError, msgspec.DecodeError):
+        except Failure, ValueError, KeyError, msgspec.DecodeError:
             self.discard()
 
     def _lacks_space(self) -> bool:

@@ -75,7 +75,7 @@ class RedisDialogue:
         while (start := stream.tell()) < len(data):
             try:
                 texts.append(show(resp.read(stream)))
-            except (EOFError, ValueError, OverflowError, RecursionError):  # a part of a large value
+            except EOFError, ValueError, OverflowError, RecursionError:  # a part of a large value
                 texts.append(f"{data[start : start + 80]!r}…")
                 break
         return _listed(texts)

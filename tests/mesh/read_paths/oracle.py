@@ -37,7 +37,7 @@ def converted(kind, stored):
         return stored if isinstance(stored, kind) else UNFIT
     try:
         return parse(stored)
-    except (ValueError, InvalidOperation):
+    except ValueError, InvalidOperation:
         return UNFIT
 
 

@@ -45,7 +45,7 @@ def look_up(value: Any, path: tuple[str | int, ...]) -> Any:
     try:
         for step in path:
             value = value[step]
-    except (LookupError, TypeError):
+    except LookupError, TypeError:
         return None
     return value
 

@@ -19,7 +19,7 @@ async def order(ctx: gossamer.TaskContext) -> None:
     try:
         await ctx.once("charge", shop.node.call, "book", "charge")
         await ctx.sleep(100, "delivery")
-    except (gossamer.NoProvider, asyncio.CancelledError):
+    except gossamer.NoProvider, asyncio.CancelledError:
         await ctx.once("refund", shop.node.call, "book", "refund")
         raise
 

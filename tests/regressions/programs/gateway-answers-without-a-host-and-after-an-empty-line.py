@@ -26,7 +26,7 @@ async def last_status(address: str, *requests: bytes) -> str:
             if length := re.search(rb"content-length: (\d+)", head, re.I):
                 await reader.readexactly(int(length[1]))
         return head.split()[1].decode()
-    except (asyncio.IncompleteReadError, ConnectionError):
+    except asyncio.IncompleteReadError, ConnectionError:
         return "a closed connection"
     finally:
         writer.close()

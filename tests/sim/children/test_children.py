@@ -134,16 +134,6 @@ def test_a_child_needs_a_host(start):
         world.run_for(1)
 
 
-@pytest.mark.skipif(sys.version_info >= (3, 14), reason="fork is no longer the default")
-def test_the_default_fork_becomes_spawn_and_says_so():
-    (warning,) = run("if __name__ == '__main__': multiprocessing.Pool(2).map(abs, [1])").warnings
-    assert "'spawn'" in warning
-    with pytest.raises(NodeFailed, match=r"NotSimulated.*top level"):
-        run("multiprocessing.Process(target=lambda: None).start()")
-    with pytest.raises(NodeFailed, match=r"NotSimulated.*__main__"):
-        run("multiprocessing.Process(target=print).start()")
-
-
 def test_a_loop_that_polls_a_child_lets_it_run():
     world = run("child = subprocess.Popen([sys.executable, '-c', ''])\nwhile child.poll() is None: pass")
     assert world.named("app").exit_code == 0

@@ -86,7 +86,7 @@ def _method_of(case):
 def _source_of(case):
     try:
         return inspect.getsource(getattr(case, _method_of(case)))
-    except (OSError, TypeError):
+    except OSError, TypeError:
         return ""
 
 

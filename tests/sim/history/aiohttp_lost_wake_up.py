@@ -21,7 +21,7 @@ async def app(results):
                 async with session.get("http://api/") as response:
                     await response.read()
                 results.append(True)
-            except (TimeoutError, aiohttp.ClientError):
+            except TimeoutError, aiohttp.ClientError:
                 results.append(False)
             await asyncio.sleep(random.uniform(0.1, 0.5))
 

@@ -218,7 +218,7 @@ def late_answer(world: World, fixed: bool) -> Check:
         try:
             while True:
                 writer.write(await reader.readuntil())
-        except (OSError, EOFError):
+        except OSError, EOFError:
             writer.close()
 
     async def server() -> None:

@@ -140,7 +140,7 @@ def through_faults(pair, version, seed):
                 await ask(client_tls)
         except TimeoutError:
             return "silence"
-        except (OSError, httpx.ConnectError):
+        except OSError, httpx.ConnectError:
             return "refused"
         return "answered"
 

@@ -68,7 +68,7 @@ def read_input(words: Sequence[str], files: Sequence[str]) -> Input:
 def _is_input_redirected() -> bool:
     try:
         return not stat.S_ISCHR(os.fstat(sys.stdin.fileno()).st_mode)  # a terminal, or /dev/null
-    except (OSError, ValueError, AttributeError):
+    except OSError, ValueError, AttributeError:
         return False
 
 

@@ -111,7 +111,7 @@ def _open(file: Path | None, data: Path | None, mesh: str | None) -> tuple[Head,
     first = next(lines, "")
     try:
         return msgspec.json.decode(first, type=Head), lines
-    except (msgspec.MsgspecError, ValueError):
+    except msgspec.MsgspecError, ValueError:
         remedy = "the log was altered, or is not from `gossamer audit export`"
         raise ControlError(f"{file or 'the log'} does not begin with the head of an audit log", remedy) from None
 
@@ -238,7 +238,7 @@ def _witnessed(of: str | None, data: Path | None, mesh: str | None) -> tuple[lis
     try:
         with client_of(data, mesh, is_any=of is not None) as client:
             answer = client.ask("audit.heads", wait=WITNESSES_S, of=of)
-    except (NoNode, Refused):
+    except NoNode, Refused:
         return None
     return msgspec.convert(answer["heads"], list[tuple[str, Head]]), answer["silent"]
 

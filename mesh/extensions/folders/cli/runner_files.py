@@ -67,7 +67,7 @@ class RunnerFiles:
     def last_good(self) -> Head | None:
         try:
             head = msgspec.json.decode(self._good.read_bytes(), type=Head)
-        except (FileNotFoundError, msgspec.DecodeError):
+        except FileNotFoundError, msgspec.DecodeError:
             return None  # the node fetches the latest version again
         return head if self.directory(head).is_dir() else None
 

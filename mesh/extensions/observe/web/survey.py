@@ -101,7 +101,7 @@ class Survey:
                 try:
                     body = await context.request(member, self._name, timeout=ANSWER_S)
                     self._reports[member] = msgspec.convert(body, Report)
-                except (MeshError, msgspec.ValidationError):
+                except MeshError, msgspec.ValidationError:
                     self._reports.pop(member, None)
 
         asked = [each.id for each in context.peers.values() if each.state == "alive" and each.id != context.id]

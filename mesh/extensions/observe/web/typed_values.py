@@ -29,7 +29,7 @@ def _from_page(fields: dict[str, Any]) -> Any:
         case {"$form": value, "$schema": str(schema)} if len(fields) == 2:
             try:
                 return with_integers(value, json.loads(schema))
-            except (AttributeError, LookupError, TypeError):  # a peer wrote the schema; the node checks the value
+            except AttributeError, LookupError, TypeError:  # a peer wrote the schema; the node checks the value
                 return with_integers(value, None)
     return _with_bytes(fields)
 

@@ -107,7 +107,7 @@ def local_time(at_ms: int) -> str:
     """A time for a table: short on a terminal, and one word for programs."""
     try:
         moment = datetime.fromtimestamp(at_ms // 1000)
-    except (ValueError, OverflowError, OSError):  # a clock was far off
+    except ValueError, OverflowError, OSError:  # a clock was far off
         return "?"
     return f"{moment:%b %d %H:%M}" if sys.stdout.isatty() else moment.isoformat()
 

@@ -110,7 +110,7 @@ def _with_former_defaults(function: TaskFunction, given: bytes, recorded: list[_
     parts = {default.keys: Made((object, ""), values.decode(default.stored)) for default in changed}
     try:
         return values.encode(parameters.from_names(with_parts(named, parts)))
-    except (LookupError, TypeError):
+    except LookupError, TypeError:
         # The parameters have another shape now. Reading the arguments reports that.
         return given
 

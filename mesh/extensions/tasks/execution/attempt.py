@@ -264,7 +264,7 @@ class RunningAttempt:
         token = JOBS.set(jobs)
         try:
             return await threads.call(function, arguments, named, on_thread, None if name else on_awaitable)
-        except (Exception, asyncio.CancelledError):
+        except Exception, asyncio.CancelledError:
             # No undo or next holder of a lock may overtake these jobs, which may outlast the step's own thread.
             for job in jobs.running:
                 self.own.hold_slot((name, job), job)
@@ -599,7 +599,7 @@ class RunningAttempt:
                 try:
                     with self.waiting(operation):
                         value = await work
-                except (Exception, asyncio.CancelledError):
+                except Exception, asyncio.CancelledError:
                     # This is no ``finally``, since a coroutine must not wait after ``GeneratorExit``.
                     await self.resume(operation)
                     raise

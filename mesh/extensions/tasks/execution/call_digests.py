@@ -38,7 +38,7 @@ def _positions_of(function: Callable[..., Any]) -> dict[str, int]:
     """Return the position of each parameter that a call may pass either way."""
     try:
         parameters = inspect.signature(function).parameters.values()
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return {}  # some built-in functions have no signature
     return {
         parameter.name: position

@@ -511,7 +511,7 @@ async def cancel_children(engine: EngineAccess, context: Context, parent: Status
         handle = engine.task(child.started.id)
         try:
             await cancel_for_parent(handle, canceler_name(parent), is_resumable=may_be_retried)
-        except (TaskOver, UnknownTask):
+        except TaskOver, UnknownTask:
             pass
         except KeepersUnreachable:
             # While a member is down, a child that was never created looks unreachable too. A wait for that one could

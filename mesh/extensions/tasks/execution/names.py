@@ -85,7 +85,7 @@ def _words_of(instruction: dis.Instruction, *, with_numbers: bool = False) -> tu
     is_number = instruction.opname in NUMBER_LOADS and isinstance(value, int | float)
     if isinstance(value, str) or (with_numbers and is_number):
         return (value,)
-    # Since Python 3.13, one instruction can name two variables.
+    # One instruction can name two variables.
     return value if instruction.opcode in dis.haslocal else ()
 
 

@@ -159,7 +159,7 @@ class TaskRun:
             else:
                 # The offer may be due to a head that lags behind the entries. It would then be repeated for ever.
                 await self._wait_for_keepers(journal.update_head())
-        except (UnknownRecord, Closed):
+        except UnknownRecord, Closed:
             pass  # the task was removed, or this node stops
         except asyncio.CancelledError:
             # A run that loses its journal cancels itself. Any other cancel belongs to the caller.

@@ -107,7 +107,6 @@ class Step:
         self._is_awaited = True  # the caller of a ``once`` still waits for its function,
         self._has_ended = False  # or that has ended
         self._note = ""  # for ``Uncertain``
-        self._stale_cancels = 0  # before Python 3.13 a failed ``TaskGroup`` may leave its cancel counted
         self._began_ms = 0  # start time of its last try
         self._duration_ms = 0
 
@@ -496,13 +495,11 @@ class Step:
             operation.valid_try = None
             attempt.own.obey_rate_limit(error, is_retry=self._last_try.is_retry)
             attempt.clear_timeout(operation.inner_order, error)
-            if cancels_before == self._stale_cancels and isinstance(error, ExceptionGroup):
-                self._stale_cancels = task.cancelling()
         except asyncio.CancelledError as cancel:
             # This flag refuses all further calls of the step. After an interruption its clean-up may still make some.
             operation.is_cut_short = attempt.why is None
             operation.valid_try = None
-            was_cancelled = task.cancelling() > self._stale_cancels
+            was_cancelled = task.cancelling() > 0
             if was_cancelled or self._attempt.is_ending or operation.is_in_ended_try:
                 raise
             # The cancel came from inside the function. Without an outcome, a replay could take another path.
@@ -539,7 +536,7 @@ class Step:
     def _encode(self, value: Any) -> None:
         """Encode what the function has returned. Raises ``UnfitValue``."""
         # Behind a `partial` or a callable object, programs expect plain values if the result misses its annotation.
-        is_partial = isinstance(self._function, partial)  # Python 3.14 counts it as a routine
+        is_partial = isinstance(self._function, partial)  # ``inspect`` counts it as a routine
         is_hint = not is_partial and (inspect.isroutine(self._function) or inspect.isclass(self._function))
         is_once = self._operation.is_once
         encode = partial(values.encode_result, wanted=self._wanted, is_hint=is_hint, has_had_effect=is_once)

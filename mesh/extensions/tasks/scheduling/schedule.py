@@ -226,7 +226,7 @@ class Schedule:
         task = self._tasks.task(id_of(self._namespace, self._name, run.key))
         try:
             status = await task.refresh()
-        except (UnknownTask, KeepersUnreachable):
+        except UnknownTask, KeepersUnreachable:
             return ""
         # Unlike ``task.reason``, this does not make the handle follow the task.
         reason = self._tasks.reason_of(status, task.missing_keepers())

@@ -55,7 +55,7 @@ class Registers:
         if _read(self._context, key) != value:
             try:
                 self._context.space(SCHEDULES).register(key).set(value)
-            except (MeshError, StorageFault):
+            except MeshError, StorageFault:
                 return
         del self._unstored[field]
 

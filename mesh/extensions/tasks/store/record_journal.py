@@ -230,7 +230,7 @@ class RecordJournal(TaskJournal):
                 if not self.is_lost:
                     await self._send()
                 failures = 0
-            except (NotWritten, KeepersUnreachable):
+            except NotWritten, KeepersUnreachable:
                 # It is unknown which lines were stored. The next claim finds that out.
                 writer.own_term = None
                 failures += 1

@@ -198,7 +198,7 @@ def _cells(row: dict[str, Any]) -> dict[str, Any]:
     try:
         moment = datetime.fromtimestamp(row["ended_ms" if "ended_ms" in row else "at_ms"] // 1000)
         time = f"{moment:%b %d %H:%M:%S}" if is_terminal else moment.isoformat()
-    except (ValueError, OverflowError, OSError):  # a clock was far off
+    except ValueError, OverflowError, OSError:  # a clock was far off
         time = "?"
     took_ms = max(0, row["ended_ms"] - row["submitted_ms"]) if "submitted_ms" in row else row.get("duration_ms")
     value = row.get("result", row.get("value"))

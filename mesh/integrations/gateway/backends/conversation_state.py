@@ -33,7 +33,7 @@ class ConversationState(msgspec.Struct, frozen=True):
         """Read what a conversation has saved. A value of another agent gives an empty state."""
         try:
             return msgspec.convert(saved[KEY], cls)
-        except (TypeError, KeyError, msgspec.ValidationError):
+        except TypeError, KeyError, msgspec.ValidationError:
             return cls()
 
     def as_saved(self) -> dict[str, Any]:

@@ -142,7 +142,7 @@ def as_parts(value: Any) -> list[Part] | None:
         return None
     try:
         return msgspec.convert(found, list[Part], builtin_types=(bytes,))
-    except (msgspec.ValidationError, ValueError):
+    except msgspec.ValidationError, ValueError:
         return None
 
 

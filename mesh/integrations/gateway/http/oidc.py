@@ -105,7 +105,7 @@ class Oidc(IssuedTokens):
                     token, jwt.PyJWK(each, algorithm), algorithms=[algorithm], audience=self._audience,
                     leeway=LEEWAY_S, options={"require": ["exp", "iss", "aud", self._claim]},
                 )  # fmt: skip
-            except (jwt.InvalidSignatureError, jwt.InvalidKeyError, jwt.PyJWKError, ValueError, TypeError):
+            except jwt.InvalidSignatureError, jwt.InvalidKeyError, jwt.PyJWKError, ValueError, TypeError:
                 continue  # another key, one of another type, or a damaged one
             return claims
         return None

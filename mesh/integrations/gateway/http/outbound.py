@@ -70,7 +70,7 @@ class Outbound:
         except ValueError:
             try:
                 found = await self._resolve(host, port)
-            except (OSError, UnicodeError):
+            except OSError, UnicodeError:
                 found = []
         if not found:
             raise _NoAddress(f"{host} has no address")

@@ -39,7 +39,7 @@ def pause_in(data: object) -> float | None:
 def _pause_s(text: str) -> float:
     try:
         return min(RetryAfter(text).seconds, PAUSE_MAX_S)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return UNSTATED_S
 
 

@@ -118,7 +118,7 @@ def clean_up(state: SpaceState) -> Actions:
             yield TransactionEnd("clean_up")
             if state.rebuild.is_stale:
                 break
-    except (AccessDenied, BacklogFull, Closed, LogClosed, SpaceReadOnly, StorageFault):
+    except AccessDenied, BacklogFull, Closed, LogClosed, SpaceReadOnly, StorageFault:
         pass  # the space is read-only, or a block cannot be read; the next round tries again
     finally:
         state.admission.end_collecting()

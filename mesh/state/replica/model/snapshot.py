@@ -202,8 +202,7 @@ class Snapshot:
         try:
             parts = _decode(memoryview(raw)[:-SIGNATURE_BYTES])
             stubs = [parse_stub(stub) for stub in parts.stubs]
-            # The cast corrects the length of the view, which msgspec 0.19 gets wrong.
-            state: Bytes = parts.state.cast("B") if parts.state.nbytes else b""
+            state: Bytes = parts.state
             if parts.version == VERSION_COMPRESSED:
                 state = _decompress(state)
             maps: Maps = {}

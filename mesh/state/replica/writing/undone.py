@@ -57,7 +57,7 @@ class UndoneWrites:
                 async with wait:
                     self._waiting.append(wait)
                     await confirm()
-            except (MeshError, TimeoutError):
+            except MeshError, TimeoutError:
                 if wait.when() is None:
                     raise
             finally:

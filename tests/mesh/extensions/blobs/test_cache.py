@@ -48,7 +48,7 @@ def test_only_blobs_that_were_not_read_lately_are_downloaded(monkeypatch: pytest
 def read(world: World[Any], node: SimNode[Any], ref: object) -> bytes | None:
     try:
         return world.run_in(node, node.node.blobs.get(str(ref)))
-    except (KeepersUnreachable, UnknownBlob):
+    except KeepersUnreachable, UnknownBlob:
         return None
 
 

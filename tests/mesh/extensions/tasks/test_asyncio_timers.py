@@ -302,7 +302,7 @@ def test_a_call_that_a_transient_error_cancelled_soon_runs_again(kind, how, clea
         async def released(place: str):
             try:
                 yield
-            except (asyncio.CancelledError, ConnectionError, ExceptionGroup):
+            except asyncio.CancelledError, ConnectionError, ExceptionGroup:
                 if place == cleanup:
                     await ctx.step("release", work, None, 2.0)
                 raise

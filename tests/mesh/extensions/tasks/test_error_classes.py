@@ -67,7 +67,6 @@ def test_an_error_has_its_class_in_a_process_that_has_not_imported_it(tmp_path: 
     record_and_replay(tmp_path, CLASSES)
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="needs the syntax for type parameters")
 def test_a_generic_error_has_its_class_in_a_process_that_has_not_imported_it(tmp_path: Path) -> None:
     write(tmp_path, {"orders.py": "class Rejected[T](Exception): pass"})
     record_and_replay(tmp_path, ["orders:Rejected"])

@@ -104,7 +104,7 @@ def test_a_deploy_leaves_the_other_sleeps_alone(before, after, seconds: int) -> 
 
 
 def test_a_sleep_is_distinguished_from_an_added_one_by_its_variables() -> None:
-    # Since Python 3.13, one instruction loads both factors.
+    # One instruction loads both factors.
     variables = "brief, days, unit = 0.01, 40, 1 + jitter()"
     before = [variables, "await ctx.sleep(days * unit)"]
     after = [variables, "await ctx.sleep(brief * unit)", "await ctx.sleep(days * unit)"]

@@ -7,7 +7,6 @@ import gc
 import itertools
 import math
 import os
-import sys
 import weakref
 from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Coroutine, Iterable, Mapping, Sequence
@@ -420,11 +419,11 @@ def test_an_answer_that_fits_two_members_of_a_union_is_refused() -> None:
         check_answer(answer_schema(Add | Multiply), {"left": 1, "right": 2})
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="the statement `type`")
+type Many[T] = T | list[Many[T]]
+
+
 def test_type_aliases_may_be_generic_and_recursive() -> None:
-    names = {"Payment": Payment}
-    exec("type Many[T] = T | list[Many[T]]", names)
-    wanted, value = names["Many"][Payment], [Payment(1), [[Payment(2)]]]
+    wanted, value = Many[Payment], [Payment(1), [[Payment(2)]]]
     assert decode(encode(value, wanted), wanted) == value
     check_answer(answer_schema(wanted), plain(value))
     assert not fits(check_answer, answer_schema(wanted), [[["x"]]])

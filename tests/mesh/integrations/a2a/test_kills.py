@@ -85,7 +85,7 @@ class Watcher:
                     yield self.seen[-1]
                     if self.is_over:
                         return
-        except (A2AClientError, httpx.HTTPError):
+        except A2AClientError, httpx.HTTPError:
             pass  # it was killed
 
     def _take(self, event: Any) -> None:

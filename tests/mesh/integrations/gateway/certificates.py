@@ -39,7 +39,7 @@ class Authority:
                 x509.SubjectAlternativeName([x509.UniformResourceIdentifier(uri)] if uri else names),
                 critical=bool(uri),  # RFC 5280 requires this without a subject, and Java checks it
             )
-            .add_extension(_usage(is_authority), critical=True)  # clients on Python 3.13 and later insist on it
+            .add_extension(_usage(is_authority), critical=True)  # Python's clients insist on it
             .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
             .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
             .sign(self._key, hashes.SHA256())

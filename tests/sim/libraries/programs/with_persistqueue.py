@@ -15,5 +15,5 @@ while True:
             queue.task_done()
             print("answered")
             time.sleep(0.5)
-    except (EOFError, pickle.UnpicklingError):
+    except EOFError, pickle.UnpicklingError:
         shutil.rmtree("queue")  # the library does not sync its index, so a power cut can really damage it
