@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable, Coroutine, Mapping
 from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from bench.nodes import SECRET, peer
 from bench.shapes import SHAPES
@@ -29,8 +29,6 @@ from gossamer.crdt import VectorClock
 from gossamer.mesh.state.replica.joining.rebuilding import rebuild
 from gossamer.mesh.state.replica.logs.retirement import clean_up
 from gossamer.mesh.state.replica.replica import Replica
-
-T = TypeVar("T")
 
 GROWN = "registers"  # this shape is also measured at a tenth of its size
 ROUNDS = 3  # for that shape; the others run once
@@ -134,11 +132,11 @@ async def read_again(data: str) -> Phase:
     return Phase(steps.longest, steps.whole, took_s=took)
 
 
-def _run(work: Callable[..., Coroutine[Any, Any, T]], *arguments: object) -> T:
+def _run[T](work: Callable[..., Coroutine[Any, Any, T]], *arguments: object) -> T:
     return asyncio.run(work(*arguments))
 
 
-async def in_new_process(work: Callable[..., Coroutine[Any, Any, T]], *arguments: object) -> T:
+async def in_new_process[T](work: Callable[..., Coroutine[Any, Any, T]], *arguments: object) -> T:
     """Run ``work`` in a new process, and return its result."""
     with ProcessPoolExecutor(1, get_context("spawn")) as pool:
         return await asyncio.wrap_future(pool.submit(_run, work, *arguments))

@@ -6,7 +6,7 @@ import builtins
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, overload
 
 from gossamer.mesh.base.durations import CALL_S, to_seconds
 
@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from gossamer.mesh.extensions.tasks.journal.entries import Priority
     from gossamer.mesh.extensions.tasks.journal.head import State
     from gossamer.mesh.extensions.tasks.store.listing import TaskList
-
-T = TypeVar("T")
 
 
 class Work:
@@ -65,7 +63,7 @@ class Work:
     ) -> Coroutine[Any, Any, Any]: ...  # fmt: skip
 
     @overload
-    def call(
+    def call[T](
         self, capability: str, arguments: Any = None, *, timeout: float | timedelta | None = CALL_S,
         retries: int | None = None,
         stream: Literal[False] = False, version: str | None = None, tags: Sequence[str] = (),
@@ -83,7 +81,7 @@ class Work:
     ) -> Coroutine[Any, Any, Any]: ...  # fmt: skip
 
     @overload
-    def call(
+    def call[T](
         self, capability: str, arguments: Any = None, *, timeout: float | timedelta | None = CALL_S,
         retries: int | None = None,
         stream: Literal[True], version: str | None = None, tags: Sequence[str] = (), namespace: str = "default",
@@ -136,7 +134,7 @@ class Work:
         )  # fmt: skip
 
     @overload
-    async def submit(
+    async def submit[T](
         self, name: Callable[..., Awaitable[T]], arguments: Any = None, *, key: str | None = None,
         namespace: str = "default", priority: Priority = "normal", ttl: float | timedelta | None = None,
         version: str | int | None = None, about: Any = None, delay: float | timedelta | None = None,
@@ -144,7 +142,7 @@ class Work:
     ) -> TaskHandle[T]: ...  # fmt: skip
 
     @overload
-    async def submit(
+    async def submit[T](
         self, name: Callable[..., T], arguments: Any = None, *, key: str | None = None,
         namespace: str = "default", priority: Priority = "normal", ttl: float | timedelta | None = None,
         version: str | int | None = None, about: Any = None, delay: float | timedelta | None = None,
@@ -152,7 +150,7 @@ class Work:
     ) -> TaskHandle[T]: ...  # fmt: skip
 
     @overload
-    async def submit(
+    async def submit[T](
         self, name: str | Callable[..., Any], arguments: Any = None, *, key: str | None = None,
         namespace: str = "default", priority: Priority = "normal", ttl: float | timedelta | None = None,
         version: str | int | None = None, about: Any = None, delay: float | timedelta | None = None,
@@ -201,7 +199,7 @@ class Work:
         )  # fmt: skip
 
     @overload
-    def task(self, id: str, *, returns: type[T]) -> TaskHandle[T]: ...
+    def task[T](self, id: str, *, returns: type[T]) -> TaskHandle[T]: ...
 
     @overload
     def task(self, id: str, *, returns: Any = None) -> TaskHandle[Any]: ...

@@ -9,7 +9,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from pathlib import Path
-from typing import Any, Generic, Literal, Protocol
+from typing import TYPE_CHECKING, Any, Literal, Protocol
 
 from gossamer.mesh.base.simulated_process import SIMULATED, WORLD_SECRET
 from gossamer.sim.base.errors import NotSimulated
@@ -32,8 +32,11 @@ from gossamer.sim.process.modules import AppGlobals
 from gossamer.sim.process.real_sockets import RealSockets
 from gossamer.sim.process.scheduler import Scheduler
 from gossamer.sim.process.shutdown import run_exit_handlers
-from gossamer.sim.program import Factory, P, detach_agents, mesh_node
+from gossamer.sim.program import Factory, detach_agents, mesh_node
 from gossamer.transport.identity import Suite
+
+if TYPE_CHECKING:
+    from gossamer.mesh.node import Node
 
 Disks = Literal["drawn", "kept", "lost", "torn", "wiped", "replaced"]
 DiskFate = Literal["wiped", "replaced", "lying", "rotted", "dead"]
@@ -124,7 +127,7 @@ class _Settings:
         self.refusals = Overrides(lambda refusal: setattr(machine.disk, "refusal", refusal), lambda: None)
 
 
-class SimNode(Generic[P]):
+class SimNode[P = Node]:
     """A simulated machine and its program. ``node`` is the running program; a restart creates a new one.
 
     Internal: ``programs``.

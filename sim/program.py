@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, cast
+from typing import Any, Protocol, cast
 
 from gossamer.sim.extensions import modules_named
 from gossamer.transport.base import Env
@@ -55,18 +55,4 @@ def keep_open(program: object) -> None:
         cast(Any, program)._opened = None
 
 
-Factory: TypeAlias = Callable[..., Any]
-
-# ``World`` alone is a world of nodes, ``World[App]`` one of your own program: an editor then knows what a ``.node`` is.
-if TYPE_CHECKING:
-    from typing_extensions import TypeVar
-
-    from gossamer.mesh.node import Node
-
-    P = TypeVar("P", default=Node)  # the type of a world's program
-    Q = TypeVar("Q")
-else:
-    from typing import TypeVar
-
-    P = TypeVar("P")
-    Q = TypeVar("Q")
+type Factory = Callable[..., Any]

@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, nullcontext
 from functools import cached_property, partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from gossamer.sim.base.errors import Deadlock, SimError
 from gossamer.sim.base.interrupts import interruptible
@@ -27,8 +27,6 @@ from gossamer.sim.process.scheduler import Scheduler
 from gossamer.sim.process.streams import ReplacedStreams
 from gossamer.transport.base import SECOND
 from gossamer.transport.tasks import awaiting_frames
-
-T = TypeVar("T")
 
 # By default ``run`` gives up only after both this time and this many steps, since a long sleep costs nothing.
 RUN_WITHIN_S = 3600.0
@@ -145,7 +143,7 @@ class TimeControl:
         demand.took = (self.loop.now - began) / 1e9
         return demand.took
 
-    def run(self, coroutine: Coroutine[Any, Any, T], within: float | None = None) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T], within: float | None = None) -> T:
         """Run a coroutine outside of any node, and return its result.
 
         Raises ``NotReached`` after ``within`` virtual seconds. The default is an hour, or longer if the world is mostly
@@ -157,7 +155,7 @@ class TimeControl:
         self._finish(task, within)
         return self._result(task)
 
-    def run_in(self, node: SimNode[Any], coroutine: Coroutine[Any, Any, T], within: float | None = None) -> T:
+    def run_in[T](self, node: SimNode[Any], coroutine: Coroutine[Any, Any, T], within: float | None = None) -> T:
         """Run a coroutine as part of ``node``'s program, and return its result. A crash raises ``NotReached``."""
         __tracebackhide__ = True
         self._start_hosts_for(coroutine)
@@ -230,7 +228,7 @@ class TimeControl:
             late.add_note(_waits_at(task))
             raise late
 
-    def _result(self, task: asyncio.Task[T]) -> T:
+    def _result[T](self, task: asyncio.Task[T]) -> T:
         """Return the result of a task, or raise its error. The test may expect that, so it no longer fails the run."""
         __tracebackhide__ = True
         error = None if task.cancelled() else task.exception()

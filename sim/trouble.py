@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from itertools import combinations
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 from gossamer.sim.base import shapes
 from gossamer.sim.base.errors import SimError
@@ -34,8 +34,6 @@ from gossamer.sim.machine.network import Network
 from gossamer.sim.machine.stream import SimConduit
 from gossamer.sim.node import SimNode
 from gossamer.sim.sockets.loop import KernelLoop
-
-F = TypeVar("F", bound=Fault)
 
 SWIZZLE_CHANCE = 0.5  # the probability that a swizzle clogs a node, as in FoundationDB
 NEVER_FIRED = "asked for and never fired"
@@ -79,7 +77,7 @@ class Trouble:
         fault.kind = kind
         return self._register(fault)
 
-    def _register(self, fault: F) -> F:
+    def _register[F: Fault](self, fault: F) -> F:
         """Give ``fault`` its key, such as "crash#2", and list it. It is muted if the plan leaves that key out."""
         same = sum(earlier.kind == fault.kind for earlier in self.faults)
         fault.key = self._naming or (fault.kind if same == 0 else f"{fault.kind}#{same + 1}")

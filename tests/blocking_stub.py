@@ -22,7 +22,7 @@ from typing import Any
 
 import gossamer
 from gossamer.mesh.core.blocking import Blocking, is_loop_bound
-from tests.public_api import Field, function_of, is_ours, listed, members, named_by, names_in, tree_of
+from tests.public_api import Field, function_of, is_ours, listed, members, named_by, scope_of, tree_of
 
 STUB = Path(__file__).resolve().parent.parent / "mesh" / "blocking_types.pyi"
 ROOTS = gossamer.Node, gossamer.Client
@@ -34,21 +34,18 @@ HEADER = """\
 # ruff: noqa
 """
 PRELUDE = """
-_T = TypeVar("_T")
-_Item = TypeVar("_Item", covariant=True)
-
-class _Generator(Iterator[_Item], Protocol):
+class _Generator[Item](Iterator[Item], Protocol):
     def aclose(self) -> None: ...
 """
 RUN = """
 @overload
-def run(self, work: Callable[[Node], Awaitable[_T]]) -> _T: ...
+def run[T](self, work: Callable[[Node], Awaitable[T]]) -> T: ...
 @overload
-def run(self, work: Callable[[Node], _T]) -> _T: ...
+def run[T](self, work: Callable[[Node], T]) -> T: ...
 """
 IMPORTS = {
     **dict.fromkeys(("Awaitable", "Callable", "Iterator"), "collections.abc"),
-    **dict.fromkeys(("Any", "Generic", "Protocol", "Self", "TypeVar", "overload"), "typing"),
+    **dict.fromkeys(("Any", "Protocol", "Self", "overload"), "typing"),
     "AbstractContextManager": "contextlib",
     "Node": "gossamer.mesh.node",
 }
@@ -130,8 +127,6 @@ class Imports:
 
     def add(self, thing: Any, module: str, name: str) -> str:
         alias = name
-        if isinstance(thing, typing.TypeVar):  # one under ``if TYPE_CHECKING`` is created at each look
-            thing = sys.intern(f"{module}.{name}")
         while self._things.setdefault(alias, thing) is not thing:
             alias += "_"
         self._aliases.setdefault(alias, (module, name))
@@ -146,14 +141,17 @@ class Imports:
 class Signatures:
     """Translates annotations that are written in ``module``, for the proxy of ``cls``."""
 
-    def __init__(self, imports: Imports, cls: type, module: str, variables: dict[Any, type] | None = None) -> None:
+    def __init__(
+        self, imports: Imports, cls: type, module: str, owner: Any, variables: dict[Any, type] | None = None
+    ) -> None:
         self._imports, self._cls, self._module = imports, cls, module
+        self._names = scope_of(owner, module)
         self._variables = type_arguments(cls) | (variables or {})
 
     def meaning(self, node: ast.expr | None) -> Any:
         if not isinstance(node, ast.Name | ast.Attribute):
             return None
-        thing = eval(ast.unparse(node), names_in(self._module))
+        thing = eval(ast.unparse(node), self._names)
         return self._variables.get(thing, thing) if isinstance(thing, typing.TypeVar) else thing
 
     def unchanged(self, node: ast.expr) -> str:
@@ -175,6 +173,8 @@ class Signatures:
 
     def _name(self, node: ast.Name | ast.Attribute) -> str:
         thing = self.meaning(node)
+        if isinstance(thing, typing.TypeVar | typing.ParamSpec):
+            return thing.__name__
         if isinstance(thing, type) and thing.__module__ == "builtins" and hasattr(builtins, thing.__name__):
             return f"builtins.{thing.__name__}" if hasattr(self._cls, thing.__name__) else thing.__name__
         if isinstance(node, ast.Name) and (origin := origins(self._module).get(node.id)) == TYPED_AGENT:
@@ -229,7 +229,19 @@ class Signatures:
         result = self.result(definition.returns)
         if "asynccontextmanager" in map(ast.unparse, definition.decorator_list):
             result = f"AbstractContextManager[{result.partition('[')[2]}"
-        return f"def {RENAMED.get(name, name)}({ast.unparse(arguments)}) -> {result}: ..."
+        parameters = self.type_parameters(definition)
+        return f"def {RENAMED.get(name, name)}{parameters}({ast.unparse(arguments)}) -> {result}: ..."
+
+    def type_parameters(self, definition: ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef) -> str:
+        """Those of ``definition`` that still stand for any type, in brackets."""
+        parameters = []
+        for parameter in copy.deepcopy(definition.type_params):
+            for part in ("bound", "default_value"):
+                if getattr(parameter, part, None) is not None:
+                    setattr(parameter, part, expression(self.unchanged(getattr(parameter, part))))
+            if self._names[parameter.name] not in self._variables:
+                parameters.append(ast.unparse(parameter))
+        return f"[{', '.join(parameters)}]" if parameters else ""
 
 
 def method(imports: Imports, cls: type, name: str, member: Any) -> Iterator[str]:
@@ -238,16 +250,17 @@ def method(imports: Imports, cls: type, name: str, member: Any) -> Iterator[str]
     for variant in typing.get_overloads(function) or [function]:
         module = variant.__globals__["__name__"]
         definition = definitions(module)[variant.__code__.co_firstlineno]
-        signatures = Signatures(imports, cls, module)
+        signatures = Signatures(imports, cls, module, variant)
         result = signatures.meaning(definition.returns)
-        bound = result.__bound__ if isinstance(result, typing.TypeVar) else None
+        bounds = {each.name: getattr(each, "bound", None) for each in definition.type_params}
+        bound = signatures.meaning(bounds.get(ast.unparse(definition.returns)))
         if isinstance(bound, type) and is_loop_bound(bound):  # ``type[H] -> H``: one overload for each class
             kinds = [each for each in loop_bound_classes() if issubclass(each, bound)]
             for kind in sorted(kinds, key=lambda each: (-len(each.__mro__), each.__name__)):
-                variants.append(Signatures(imports, cls, module, {result: kind}).function(name, definition))
+                variants.append(Signatures(imports, cls, module, variant, {result: kind}).function(name, definition))
             others = copy.copy(definition)
             others.returns = expression("Any")
-            variants.append(Signatures(imports, cls, module, {result: bound}).function(name, others))
+            variants.append(Signatures(imports, cls, module, variant, {result: bound}).function(name, others))
         else:
             variants.append(signatures.function(name, definition))
     for each in variants:
@@ -260,7 +273,7 @@ def attributes(imports: Imports, cls: type) -> Iterator[tuple[str, str]]:
     for base in filter(is_ours, cls.__mro__):
         if (create := function_of(vars(base).get("__init__"))) is None:
             continue
-        signatures = Signatures(imports, cls, base.__module__)
+        signatures = Signatures(imports, cls, base.__module__, base)
         definition = definitions(base.__module__)[create.__code__.co_firstlineno]
         given = {each.arg: each.annotation for each in ast.walk(definition.args) if isinstance(each, ast.arg)}
         for target, annotation in assignments(definition, given):
@@ -290,7 +303,7 @@ def class_body(imports: Imports, cls: type) -> Iterator[str]:
         if not isinstance(member, Field):
             yield from method(imports, cls, name, member)
         elif not member.annotation.startswith("ClassVar"):
-            fields[name] = Signatures(imports, cls, member.module).result(expression(member.annotation))
+            fields[name] = Signatures(imports, cls, member.module, member.owner).result(expression(member.annotation))
     for name, annotation in fields.items():
         yield from ("@property", f"def {name}(self) -> {annotation}: ...")
     for name, member in inspect.getmembers_static(cls, inspect.isfunction):
@@ -307,7 +320,7 @@ def base_classes(imports: Imports, cls: type) -> Iterator[str]:
     """The bases that a type checker must see by name. It recognizes protocols, such as ``Iterator``, by itself."""
 
     def name_of(argument: Any, user: type) -> str:
-        return Signatures(imports, cls, user.__module__).unchanged(expression(argument.__name__))
+        return Signatures(imports, cls, user.__module__, user).unchanged(expression(argument.__name__))
 
     yield from (f"Blocking{base.__name__}" for base in cls.__bases__ if base in loop_bound_classes())
     for ancestor in cls.__mro__:
@@ -315,8 +328,6 @@ def base_classes(imports: Imports, cls: type) -> Iterator[str]:
             if typing.get_origin(base) in COLLECTIONS:
                 arguments = ", ".join(name_of(argument, ancestor) for argument in typing.get_args(base))
                 yield f"{name_of(base, ancestor)}[{arguments}]"
-    if typing.Generic in cls.__bases__:
-        yield f"Generic[{', '.join(name_of(variable, cls) for variable in cls.__parameters__)}]"
 
 
 def stub() -> str:
@@ -326,8 +337,10 @@ def stub() -> str:
         if cls.__name__ not in listed("gossamer") or getattr(gossamer, cls.__name__) is not cls:
             raise TypeError(f"export {cls} from gossamer under its own name")
         bases = ", ".join(base_classes(imports, cls))
+        definition = next(each for each in tree_of(cls.__module__).body if getattr(each, "name", "") == cls.__name__)
+        parameters = Signatures(imports, cls, cls.__module__, cls).type_parameters(definition)
         lines += [
-            f"class Blocking{cls.__name__}({bases}):",
+            f"class Blocking{cls.__name__}{parameters}({bases}):",
             *(f"    {each}".rstrip() for each in class_body(imports, cls)),
         ]
     public = f"__all__ = {sorted(f'Blocking{each.__name__}' for each in classes)}"

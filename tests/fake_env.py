@@ -198,5 +198,5 @@ class _Until:
     def __init__(self, when_ns: int) -> None:
         self.when_ns = when_ns
 
-    def __await__(self) -> Generator[int, None, None]:
+    def __await__(self) -> Generator[int]:
         yield self.when_ns

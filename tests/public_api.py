@@ -5,8 +5,10 @@ from __future__ import annotations
 import ast
 import functools
 import inspect
+import re
 import sys
 import typing
+from annotationlib import Format, call_evaluate_function, get_annotations
 from collections.abc import Iterator
 from importlib import import_module
 from importlib.util import find_spec
@@ -41,26 +43,42 @@ def names_in(module: str) -> dict[str, Any]:
     return names
 
 
-def classes_in(annotation: object, module: str) -> Iterator[type]:
-    """Our classes in an annotation that is written in ``module``."""
+def scope_of(owner: Any, module: str) -> dict[str, Any]:
+    """The names that the annotations of a class or function in ``module`` can use, with its type parameters."""
+    names = dict(names_in(module))
+    enclosing = names.get(getattr(owner, "__qualname__", "").partition(".")[0])
+    parameters = (*getattr(enclosing, "__type_params__", ()), *owner.__type_params__)
+    return names | {parameter.__name__: parameter for parameter in parameters}
+
+
+def annotations_of(owner: Any) -> dict[str, str]:
+    return get_annotations(owner, format=Format.STRING)
+
+
+def classes_in(annotation: object, module: str, owner: Any) -> Iterator[type]:
+    """Our classes in an annotation of ``owner``, which is written in ``module``."""
     if isinstance(annotation, typing.ForwardRef):
         annotation = annotation.__forward_arg__
     if isinstance(annotation, str):
-        annotation = eval(annotation.lstrip("*"), names_in(module))
+        annotation = eval(annotation.lstrip("*"), scope_of(owner, module))
+    if isinstance(alias := typing.get_origin(annotation) or annotation, typing.TypeAliasType):
+        text = call_evaluate_function(alias.evaluate_value, Format.STRING)
+        if not re.search(rf"\b{alias.__name__}\b", text):  # else it refers to itself
+            yield from classes_in(eval(text, scope_of(alias, alias.__module__)), alias.__module__, alias)
     origin = typing.get_origin(annotation) or annotation
     if isinstance(origin, type) and is_ours(origin):
         yield origin
     parts = annotation if isinstance(annotation, list) else typing.get_args(annotation)
     for part in () if origin is typing.Literal else parts[:1] if origin is typing.Annotated else parts:
         if not isinstance(part, str | typing.ForwardRef):  # an alias that refers to itself
-            yield from classes_in(part, module)
+            yield from classes_in(part, module, owner)
 
 
 def members(cls: type) -> dict[str, Any]:
     """The public methods and properties of a class, its special methods, and the annotations of its public fields."""
     found: dict[str, Any] = {}
     for base in filter(is_ours, reversed(cls.__mro__)):
-        found |= {name: Field(each, base.__module__) for name, each in inspect.get_annotations(base).items()}
+        found |= {name: Field(each, base.__module__, base) for name, each in annotations_of(base).items()}
         found |= {name: each for name, each in vars(base).items() if is_ours(function_of(each))}
     return {name: each for name, each in found.items() if not name.startswith("_") or name.endswith("__")}
 
@@ -68,6 +86,7 @@ def members(cls: type) -> dict[str, Any]:
 class Field(typing.NamedTuple):
     annotation: Any
     module: str
+    owner: type
 
 
 def function_of(member: object) -> Any:
@@ -82,11 +101,11 @@ def named_by(member: object, *, only: str | None = None) -> Iterator[type]:
         yield from classes_in(*member)
     elif (function := function_of(member)) is not None:
         for variant in (function, *typing.get_overloads(function)):
-            for name, annotation in variant.__annotations__.items():
+            for name, annotation in annotations_of(variant).items():
                 # The class in ``Unpack[…]`` only lists the keywords of an overload, which the function itself shows.
                 is_keyword_list = variant is not function and str(annotation).startswith("Unpack[")
                 if name != "self" and only in (None, name) and not is_keyword_list:
-                    yield from classes_in(annotation, variant.__module__)
+                    yield from classes_in(annotation, variant.__module__, variant)
 
 
 @functools.cache

@@ -11,14 +11,12 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from random import Random
-from typing import Any, Literal, NamedTuple, Protocol, TypeVar, runtime_checkable
+from typing import Any, Literal, NamedTuple, Protocol, runtime_checkable
 
 from gossamer.crdt.core.root_errors import MeshError
 from gossamer.transport.directories import Directories
 from gossamer.transport.identity import NodeId, Suite
 from gossamer.transport.spool import Spools
-
-T = TypeVar("T")
 
 SECOND = 1_000_000_000
 MILLISECOND = 1_000_000
@@ -352,12 +350,12 @@ class Env(Protocol):
     def open_storage(self, data: str | None) -> Storage:
         """Open the records in the directory ``data`` exclusively, or in memory with None. Raises ``StorageFault``."""
 
-    def offload(
+    def offload[T](
         self, work: Callable[[], T], done: Callable[[T | BaseException], None], thread: Thread = Thread.SHORT
     ) -> None:
         """Run ``work`` on ``thread``, then call ``done`` on the event loop with its result or exception."""
 
-    def compute(self, size: int, function: Callable[..., T], *arguments: Any) -> T:
+    def compute[T](self, size: int, function: Callable[..., T], *arguments: Any) -> T:
         """Return ``function(*arguments)``, blocking until it is done. Call this from offloaded work.
 
         The function must be pure, and reads about ``size`` bytes. If that is large, it runs in a way that does not

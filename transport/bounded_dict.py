@@ -2,13 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
 
-K = TypeVar("K")
-V = TypeVar("V")
-
-
-class BoundedDict(dict[K, V]):
+class BoundedDict[K, V](dict[K, V]):
     """Drops its oldest key when it exceeds ``size_max``. As in any dict, assigning to a key does not make it newer.
 
     Do not use ``update`` or ``|=``, which bypass the limit.

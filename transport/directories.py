@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import Protocol, TypeVar
-
-T = TypeVar("T")
+from typing import Protocol
 
 
 class FileLock(Protocol):
@@ -48,5 +46,5 @@ class Directories(Protocol):
     def announcing(self, directory: Path, host: object) -> AbstractContextManager[None]:
         """Return a block during which ``find_host`` finds this process. ``host`` says how to connect to it."""
 
-    async def find_host(self, directory: Path, ask_socket: Callable[[Path], Awaitable[T]]) -> T | None:
+    async def find_host[T](self, directory: Path, ask_socket: Callable[[Path], Awaitable[T]]) -> T | None:
         """Return how to connect to the directory's host. A real host gives that answer at its control socket."""

@@ -14,14 +14,13 @@ import re
 import unicodedata
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeAlias
 
 import nacl.pwhash.argon2id
 
 from gossamer.crdt.core.decoding import BOM, InvalidText, decode_text
 from gossamer.transport.identity import Mesh
 
-Stretch: TypeAlias = Callable[[bytes, bytes], bytes]  # (secret, 16 bytes of salt) -> 32 bytes
+type Stretch = Callable[[bytes, bytes], bytes]  # (secret, 16 bytes of salt) -> 32 bytes
 
 NAME_BYTES_MAX = 64
 SECRET_BYTES_MAX = 1024

@@ -5,15 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
 
 from gossamer.transport.base import Env, Thread
 from gossamer.transport.tasks import settle_if_pending
 
-T = TypeVar("T")
 
-
-async def offloaded(env: Env, work: Callable[[], T], thread: Thread = Thread.SHORT, *, to_end: bool = False) -> T:
+async def offloaded[T](env: Env, work: Callable[[], T], thread: Thread = Thread.SHORT, *, to_end: bool = False) -> T:
     """Run ``work`` on ``thread``, and return its result or raise its exception.
 
     Cancellation cannot stop ``work``. With ``to_end``, the cancellation is delayed until ``work`` has finished.
@@ -23,7 +20,7 @@ async def offloaded(env: Env, work: Callable[[], T], thread: Thread = Thread.SHO
     return await (finished(outcome) if to_end else outcome)
 
 
-async def finished(outcome: asyncio.Future[T]) -> T:
+async def finished[T](outcome: asyncio.Future[T]) -> T:
     """Return the result of ``outcome``. A cancellation is delayed until that is done."""
     cancellation: asyncio.CancelledError | None = None
     while not outcome.done():

@@ -22,7 +22,7 @@ import hashlib
 import hmac
 import re
 from collections.abc import Callable
-from typing import Annotated, Any, Literal, TypeAlias, TypeVar
+from typing import Annotated, Any, Literal
 
 import msgspec
 import nacl.exceptions
@@ -39,8 +39,8 @@ LIFETIME_MS = 600_000
 MESSAGE_BYTES_MAX = 64 << 10  # an invitation has about 1 KiB; checked before anything is decoded
 PURPOSE = b"pairing"
 
-Entropy: TypeAlias = Callable[[int], bytes]
-End: TypeAlias = Literal["used", "expired", "no-tries", "withdrawn"]  # of a code; each is also a reason word
+type Entropy = Callable[[int], bytes]
+type End = Literal["used", "expired", "no-tries", "withdrawn"]  # of a code; each is also a reason word
 WRONG_CODE = "wrong-code"
 MALFORMED = "malformed"
 
@@ -91,8 +91,6 @@ class Sealed(_Message, frozen=True, tag=12):
     box: bytes
     signature: _Signature
 
-
-M = TypeVar("M", bound=_Message)
 
 _encode = msgspec.msgpack.Encoder(enc_hook=bytes).encode
 _decode = msgspec.msgpack.Decoder(Offer | Start | Reply | Proof | Sealed | Refused).decode
@@ -276,7 +274,7 @@ def _finish(spake: Any, message: bytes) -> bytes:
     return key
 
 
-def _read(raw: bytes, kind: type[M]) -> M:
+def _read[M: _Message](raw: bytes, kind: type[M]) -> M:
     if len(raw) > MESSAGE_BYTES_MAX:
         raise PairingFailed(MALFORMED)
     try:

@@ -32,5 +32,5 @@ class Spool:
         return whole.getvalue()  # not a copy
 
 
-Spools: TypeAlias = Callable[[], Spool]
+type Spools = Callable[[], Spool]
 """A function that returns an empty spool."""

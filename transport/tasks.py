@@ -6,9 +6,7 @@ import asyncio
 from collections.abc import Coroutine, Iterable, Iterator
 from contextvars import Context, ContextVar, copy_context
 from types import FrameType
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 OBSERVER: ContextVar[Any] = ContextVar("gossamer.observer", default=None)
 """Follows what a function of the application schedules. Work that the node starts meanwhile must not inherit it."""
@@ -22,7 +20,7 @@ def unobserved_context() -> Context:
     return context
 
 
-def start_later(
+def start_later[T](
     work: Coroutine[Any, Any, T],
     name: str,
     loop: asyncio.AbstractEventLoop | None = None,

@@ -57,9 +57,9 @@ _FLAGS_BY_VALUE = {PACKED_NONE: NULL, pack([]): EMPTY}
 Format: TypeAlias = Literal[5, 6]
 FORMAT: Format = 6
 
-Read: TypeAlias = Callable[[bytes], bytes]  # returns the block with this digest
-Write: TypeAlias = Callable[[bytes, bytes], None]  # receives the digest and the bytes of a new block
-_Entry: TypeAlias = tuple[bytes, str, int, bytes]  # the fields of a ``BlockEntry``, which takes longer to make
+type Read = Callable[[bytes], bytes]  # returns the block with this digest
+type Write = Callable[[bytes, bytes], None]  # receives the digest and the bytes of a new block
+type _Entry = tuple[bytes, str, int, bytes]  # the fields of a ``BlockEntry``, which takes longer to make
 _Count: TypeAlias = Annotated[int, Meta(ge=0, lt=1 << 32)]
 
 position_of: Callable[[str], bytes] = msgspec.msgpack.Encoder().encode

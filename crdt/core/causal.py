@@ -35,8 +35,8 @@ from gossamer.crdt.core.ranks import Thaw as Thaw
 from gossamer.crdt.core.value import Value
 
 Cell: TypeAlias = int | tuple[int, ...]  # the usual single dot is a bare int, which saves memory
-Seen: TypeAlias = Sequence[Dot]  # the latest dot that an operation had seen of each other actor
-Clock: TypeAlias = Sequence[int]  # the count of operations by actor number; 0 for numbers past its end
+type Seen = Sequence[Dot]  # the latest dot that an operation had seen of each other actor
+type Clock = Sequence[int]  # the count of operations by actor number; 0 for numbers past its end
 
 
 def dots_of(cell: Cell) -> tuple[int, ...]:
@@ -94,7 +94,7 @@ def join_cells(mine: Cell | None, theirs: Cell | None, my_clock: Clock, their_cl
     return as_cell(join_dots(my_dots, their_dots, my_clock, their_clock))
 
 
-Rows: TypeAlias = dict[int, tuple[Any, ...]]  # by actor number: what a removal saw of a counter
+type Rows = dict[int, tuple[Any, ...]]  # by actor number: what a removal saw of a counter
 
 
 class Store:

@@ -19,7 +19,7 @@ from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, MutableMapping, Sequence
 from heapq import merge
 from itertools import chain, filterfalse, groupby, pairwise
-from typing import Any, TypeAlias
+from typing import Any
 
 from gossamer.crdt.core.actors import ActorTable
 from gossamer.crdt.core.blocks import (
@@ -49,7 +49,7 @@ FEW_KEYS = 8  # up to this many keys of one block are looked up one by one
 SORTED_KEYS = 4096  # the most keys that one call sorts, since it blocks all other threads
 END = b"\xff"  # a position after all keys
 
-Layer: TypeAlias = "dict[str, Slot | bytes | None]"  # bytes: a body that is not notable. None: the key was deleted
+type Layer = dict[str, Slot | bytes | None]  # bytes: a body that is not notable. None: the key was deleted
 
 _UNKNOWN: Any = object()  # a layer has no entry for the key, so the next layer decides
 

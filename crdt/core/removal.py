@@ -16,7 +16,7 @@ from gossamer.crdt.core.errors import InvalidBytes, UnknownOperation
 from gossamer.crdt.core.path import Step, WireStep, actors_of, check_steps, resolved
 from gossamer.crdt.core.value import DEPTH_MAX
 
-Totals: TypeAlias = dict[tuple[tuple[Step, ...], str], Rows]  # by path below what is removed, and kind
+type Totals = dict[tuple[tuple[Step, ...], str], Rows]  # by path below what is removed, and kind
 TotalsPlain: TypeAlias = list[tuple[tuple[WireStep, ...], str, list[list[int | bytes]]]]
 
 

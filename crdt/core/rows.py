@@ -44,7 +44,7 @@ LAYOUTS_CACHED = 256
 STRUCTS_MIN = 64  # records for which making a class pays
 PACKED_NONE = pack(None)
 
-Names: TypeAlias = tuple[str, ...]  # field names
+type Names = tuple[str, ...]  # field names
 _Stamp: TypeAlias = Annotated[int, Meta(ge=0, le=HLC_MAX)]
 _encode = msgspec.msgpack.Encoder().encode
 

@@ -11,12 +11,12 @@ from datetime import date, datetime, time
 from itertools import chain
 from operator import length_hint
 from types import NoneType
-from typing import Any, TypeAlias
+from typing import Any
 
 from gossamer.crdt.core.errors import ChangeTooLarge, InvalidValue
 
 # Returns the bytes that the names of an object's fields take, and those fields. None if it does not know the object.
-FieldsOf: TypeAlias = Callable[[Any], tuple[int, Iterable[tuple[str, Any]]] | None]
+type FieldsOf = Callable[[Any], tuple[int, Iterable[tuple[str, Any]]] | None]
 
 WRITE_BYTES_MAX = 1 << 20  # one write of a record, a text or a list
 STORED_BYTES_MAX = 1 << 30  # for what may take many writes. It only keeps a conversion from never ending

@@ -5,7 +5,6 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import TypeAlias
 
 import msgspec
 
@@ -33,7 +32,7 @@ from gossamer.crdt.tables.declared_names import CATALOG, OWN_PREFIX
 
 FORMAT = 2  # of the database. Raise it when its own tables change, or the rules by which rows follow from records
 
-Step: TypeAlias = Callable[[], object] | None  # work for a thread, which does not read the document; or just a pause
+type Step = Callable[[], object] | None  # work for a thread, which does not read the document; or just a pause
 
 _decode_rules = msgspec.msgpack.Decoder(list[str]).decode
 

@@ -14,7 +14,7 @@ from gossamer.crdt.declared.syntax import folded
 from gossamer.crdt.mirror.mirror_database import Connection, quoted
 from gossamer.crdt.tables.cells import INTEGER_END, Cell
 
-Affinity: TypeAlias = Literal["INTEGER", "TEXT", "BLOB", "REAL", "NUMERIC"]
+type Affinity = Literal["INTEGER", "TEXT", "BLOB", "REAL", "NUMERIC"]
 Key: TypeAlias = tuple[Cell, ...]
 
 ROWID_NAMES = ("rowid", "_rowid_", "oid")

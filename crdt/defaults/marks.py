@@ -16,7 +16,7 @@ from gossamer.crdt.types.map import Delete, MapStore
 from gossamer.crdt.types.register import RegisterStore
 
 Keys: TypeAlias = tuple[Any, ...]  # a path that goes through maps only
-Section: TypeAlias = Literal["declared", "copies", "removed", "carried"]
+type Section = Literal["declared", "copies", "removed", "carried"]
 
 
 def group_of(path: Keys) -> Keys:

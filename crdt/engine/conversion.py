@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import TypeAlias
 
 from gossamer.crdt.core.blocks import Block, Format, Read, Write, converted
 from gossamer.crdt.engine.paging import MapPath, Maps, pageable_maps
 from gossamer.crdt.engine.writer import DocumentWriter
 
-Replacements: TypeAlias = Mapping[bytes, Block]  # by the digests of the blocks that they replace
+type Replacements = Mapping[bytes, Block]  # by the digests of the blocks that they replace
 
 
 def in_batches(blocks: Iterable[Block], batch_bytes: int) -> Iterator[list[Block]]:

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TypeAlias
 
 from gossamer.crdt.core.slots import Slot
 from gossamer.crdt.engine.stale import Stale
 from gossamer.crdt.types.map import MapStore
 
-Entry: TypeAlias = "Slot | bytes | None"  # objects, an encoded body, or no entry
-FormerEntries: TypeAlias = Sequence[tuple[MapStore, Sequence[Entry]]]  # what each map had under the ids
+type Entry = Slot | bytes | None  # objects, an encoded body, or no entry
+type FormerEntries = Sequence[tuple[MapStore, Sequence[Entry]]]  # what each map had under the ids
 
 
 class ReplacedEntries:

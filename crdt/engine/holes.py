@@ -40,9 +40,9 @@ from gossamer.crdt.types.register import RegisterStore
 
 # A set of sequence numbers: those above the first bound and up to the second, above the third and up to the fourth, and
 # so on. With an odd number of bounds, the last interval has no end.
-Bounds: TypeAlias = tuple[int, ...]
-Gaps: TypeAlias = frozenset[tuple[str, Bounds]]  # by actor. It is shared by many holes, and caches its hash
-Counts: TypeAlias = Mapping[str, int]  # a clock by the names of actors
+type Bounds = tuple[int, ...]
+type Gaps = frozenset[tuple[str, Bounds]]  # by actor. It is shared by many holes, and caches its hash
+type Counts = Mapping[str, int]  # a clock by the names of actors
 
 
 class Hole(NamedTuple):

@@ -10,7 +10,7 @@ the wire, as flat ones have (``creations``), and no replica has to know how anot
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -30,8 +30,8 @@ from gossamer.crdt.types.map import MapStore
 from gossamer.crdt.types.register import Write
 from gossamer.crdt.types.text import InsertText
 
-_Path: TypeAlias = tuple[Any, ...]  # in wire form
-_Entry: TypeAlias = tuple[str, str, Any]  # the key, the type and the content of an object, as in a snapshot
+type _Path = tuple[Any, ...]  # in wire form
+type _Entry = tuple[str, str, Any]  # the key, the type and the content of an object, as in a snapshot
 
 _RANK = 0  # of the only actor that such an entry names
 _MAP_MARKER = marker_of("map")

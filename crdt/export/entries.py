@@ -9,10 +9,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Iterable, Iterator
 from heapq import merge
-from typing import Generic, Protocol, TypeVar
-
-A = TypeVar("A")
-B = TypeVar("B")
+from typing import Protocol
 
 RUN_BYTES = 1 << 20  # memory per sorted run; sorting it takes some milliseconds
 ENTRY_OVERHEAD_BYTES = 150  # size of the objects of an entry that waits for its run
@@ -74,7 +71,7 @@ class SortedRuns:
         return self._whole[start:end]
 
 
-class SpooledEntries(Generic[A]):
+class SpooledEntries[A]:
     """The entries of one map. It yields pairs of a key and a value, sorted by key."""
 
     def __init__(self, runs: SortedRuns, unpack: Callable[[memoryview], A]) -> None:
@@ -115,7 +112,9 @@ class SpooledEntries(Generic[A]):
         return merge(*map(self._runs.read, self._places))
 
 
-def paired(left: Iterable[tuple[str, A]], right: Iterable[tuple[str, B]]) -> Iterator[tuple[str, A | None, B | None]]:
+def paired[A, B](
+    left: Iterable[tuple[str, A]], right: Iterable[tuple[str, B]]
+) -> Iterator[tuple[str, A | None, B | None]]:
     """Each key of two sorted sequences of entries, with its value in each of them, or None."""
     others = iter(right)
     end = (None, None)

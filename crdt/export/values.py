@@ -8,7 +8,7 @@ from __future__ import annotations
 import base64
 import math
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -20,8 +20,6 @@ from gossamer.crdt.export.records import Marks
 from gossamer.crdt.export.scanner import Duplicate
 from gossamer.crdt.types.counter import AMOUNT_MAX
 
-T = TypeVar("T")
-
 INCREMENTS_MAX = 1 << 16  # for all sums beyond 64 bits; a number with some digits too many would take years to reach
 _JSON_TYPES = {dict: "an object", list: "an array", str: "a string", int: "an integer", bool: "true or false"}
 _SCALARS: dict[str, Callable[[str], Value]] = {
@@ -31,7 +29,7 @@ _SCALARS: dict[str, Callable[[str], Value]] = {
 }
 
 
-def convert(node: Any, expected: type[T]) -> T:
+def convert[T](node: Any, expected: type[T]) -> T:
     _check_unique(node)
     try:
         return msgspec.convert(node, expected)
@@ -166,13 +164,13 @@ def _check_unique(node: Any) -> None:
         raise repeated_key(node.key)
 
 
-def _require(node: Any, expected: type[T], tag: str) -> T:
+def _require[T](node: Any, expected: type[T], tag: str) -> T:
     if type(node) is not expected:
         raise InvalidValue(f"${tag} must be {_JSON_TYPES[expected]}, got {node!r:.40}")
     return node
 
 
-def _below(step: str | int, read: Callable[..., T], *arguments: Any) -> T:
+def _below[T](step: str | int, read: Callable[..., T], *arguments: Any) -> T:
     """Call ``read``, and add ``step`` to the path of its error."""
     try:
         return read(*arguments)

@@ -7,7 +7,7 @@ a list or a text, whose indices would shift.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Any, TypeAlias
+from typing import Any
 
 from gossamer.crdt.core.causal import Store
 from gossamer.crdt.core.errors import ChangeTooLarge
@@ -28,7 +28,7 @@ from gossamer.crdt.types.objects import Map, Objects
 from gossamer.crdt.types.register import RegisterStore
 from gossamer.crdt.types.text import CHUNK, Text
 
-Steps: TypeAlias = Iterator[None]
+type Steps = Iterator[None]
 
 
 def finish(steps: Iterable[None]) -> None:

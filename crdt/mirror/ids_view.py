@@ -12,15 +12,13 @@ from contextlib import suppress
 from itertools import islice
 from operator import length_hint
 from types import MappingProxyType
-from typing import Any, NamedTuple, NoReturn, TypeVar
+from typing import Any, NamedTuple, NoReturn
 from weakref import WeakValueDictionary
 
 from gossamer.crdt.mirror.mirror import Mirror
 from gossamer.crdt.mirror.mirror_database import Failure
 from gossamer.crdt.mirror.mirror_table import MirrorTable
 from gossamer.crdt.tables.listing import NO_ROWS, PAGE_ROWS, Listing, Page
-
-T = TypeVar("T")
 
 FIRST_IDS = 64  # a loop that ends within these reads no further ones
 IDS_PER_LOOKUP = 8  # copying this many takes about as long as one lookup in SQLite
@@ -66,7 +64,7 @@ class IdsView(KeysView[str]):
             self._dict = dict.fromkeys(self.detach().ids())
         return self._dict
 
-    def _ask(self, question: Callable[[MirrorTable], T]) -> T | None:
+    def _ask[T](self, question: Callable[[MirrorTable], T]) -> T | None:
         """Return the answer of the rows, or None if they are gone or cannot give it."""
         source = self._source
         if source is not None:

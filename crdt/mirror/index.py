@@ -19,7 +19,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import islice, repeat
 from operator import is_
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from gossamer.crdt.core.blocks import position_of
@@ -47,7 +47,6 @@ if TYPE_CHECKING:
     from gossamer.crdt.mirror.mirror_table import Layout, MirrorTable
     from gossamer.crdt.tables.table_reader import TableReader
 
-T = TypeVar("T")
 
 STEP_RECORDS = 128  # records that one step reads. That takes 2 ms, or 40 ms if each is in another block
 FILLED_RECORDS = 512  # rows that get their new cells in one step, which takes about as long
@@ -357,7 +356,9 @@ class Index:
 
     # -- queries -------------------------------------------------------------------------------------------------------
 
-    def read(self, doc: DocumentWriter, reader: TableReader, steps: Callable[..., Steps[T]], arguments: Any = ()) -> T:
+    def read[T](
+        self, doc: DocumentWriter, reader: TableReader, steps: Callable[..., Steps[T]], arguments: Any = ()
+    ) -> T:
         """Run ``steps``, a method of ``reader``, with these further ``arguments``."""
         model = reader.described.outlined
         audit = self.audit(reader.model)
@@ -367,7 +368,7 @@ class Index:
         """Answer one request of a reader in another process."""
         return self._with_rows(doc, lambda _: self._answer(doc, model, request))
 
-    def search(self, doc: DocumentWriter, model: OutlinedModel, search: Search, use: Callable[[Found], T]) -> T:
+    def search[T](self, doc: DocumentWriter, model: OutlinedModel, search: Search, use: Callable[[Found], T]) -> T:
         """Return what ``use`` makes of the answer, whose rows it need not read to their end."""
 
         def used(_: MirrorTable) -> T:
@@ -376,7 +377,7 @@ class Index:
 
         return self._with_rows(doc, used)
 
-    def with_table(self, doc: DocumentWriter, use: Callable[[MirrorTable], T]) -> T:
+    def with_table[T](self, doc: DocumentWriter, use: Callable[[MirrorTable], T]) -> T:
         """Return what ``use`` makes of the complete table. Inside a transaction, that has its writes."""
         return self._with_rows(doc, lambda _: use(self.complete(doc)))
 
@@ -439,7 +440,7 @@ class Index:
                     view.detach()
                 self._views.clear()
 
-    def _with_rows(self, doc: DocumentWriter, work: Callable[[MirrorTable], T]) -> T:
+    def _with_rows[T](self, doc: DocumentWriter, work: Callable[[MirrorTable], T]) -> T:
         if doc.on_access is not None:
             doc.on_access()
         return self.mirror.guarded(lambda: work(self._caught_up(doc)))
@@ -583,7 +584,7 @@ class CurrentAnswers:
         self._model = model
         self._version = version
 
-    def call(self, method: Callable[..., T], *arguments: Any) -> T:
+    def call[T](self, method: Callable[..., T], *arguments: Any) -> T:
         """Call ``method`` with a ``Lookup``, its connection and these ``arguments``."""
         index = self._index
         with index.mirror.lock:

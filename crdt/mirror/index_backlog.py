@@ -14,7 +14,7 @@ LOADED_MAX = 32_768  # records of a bulk load that wait in memory, about 15 MB. 
 SORTED_MAX = 1 << 17  # ids that are sorted at once, in about 50 ms
 
 Positions: TypeAlias = tuple[bytes, bytes]  # a half-open range of ids, each encoded by ``position_of``
-ListIds: TypeAlias = Callable[[bytes, bytes, int], list[str]]  # the first ids in a range, up to a number
+type ListIds = Callable[[bytes, bytes, int], list[str]]  # the first ids in a range, up to a number
 
 
 class Backlog:

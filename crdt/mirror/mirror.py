@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from contextlib import closing, suppress
 from itertools import count
-from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol
 
 import msgspec
 
@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from gossamer.crdt.mirror.mirror_database import Connection, MirrorDatabase, Snapshot
     from gossamer.crdt.mirror.mirror_table import Layout, MirrorTable
 
-T = TypeVar("T")
 
 # Commits after which SQLite's write-ahead log is checkpointed. Each read by SQL or by another process that
 # follows a write makes one.
@@ -48,10 +47,7 @@ class MirroredIndex(Protocol):
         """Describe its rows, which are about to be committed."""
 
 
-IndexT = TypeVar("IndexT", bound=MirroredIndex)
-
-
-class Mirror(Generic[IndexT]):
+class Mirror[IndexT: MirroredIndex]:
     """The database that the ``indexes`` of one document share."""
 
     def __init__(self) -> None:
@@ -79,7 +75,7 @@ class Mirror(Generic[IndexT]):
     def is_in_file(self) -> bool:
         return self._on_failure is not None
 
-    def guarded(self, work: Callable[[], T]) -> T:
+    def guarded[T](self, work: Callable[[], T]) -> T:
         """Do ``work``. If the file fails, report that, and do it again with a mirror in memory."""
         with self.lock:
             on_failure = self._on_failure

@@ -201,7 +201,7 @@ def run_short(
         connection.setlimit(sqlite3.SQLITE_LIMIT_LENGTH, _NO_LIMIT)
 
 
-def read_table(snapshot: Snapshot, key: str, table: SqlTable) -> Generator[list[tuple[Cell, ...]], None, None]:
+def read_table(snapshot: Snapshot, key: str, table: SqlTable) -> Generator[list[tuple[Cell, ...]]]:
     """Yield all rows of a table in batches, without a statement's limits.
 
     Raises ``MirrorDamaged`` and ``MirrorClosed``.

@@ -6,9 +6,8 @@ import re
 from collections import Counter
 from collections.abc import Sequence
 from difflib import SequenceMatcher
-from typing import TypeAlias
 
-Edit: TypeAlias = tuple[int, int, str]  # begin and end in the old text, and the replacement
+type Edit = tuple[int, int, str]  # begin and end in the old text, and the replacement
 STEPS_MAX = 10_000_000  # comparisons, about a second. What is left to compare after that is replaced as a whole
 
 # Scripts that put no spaces between words.

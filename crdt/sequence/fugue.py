@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, TypeAlias
+from typing import Any
 
 from gossamer.crdt.core.actors import ActorTable
 from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE, Dot
@@ -24,7 +24,7 @@ from gossamer.crdt.sequence.author import Author, Range
 from gossamer.crdt.sequence.span import Children, Element, Span, as_children, as_list
 from gossamer.crdt.sequence.spans import SPAN_MAX, Spans
 
-Edge: TypeAlias = int  # ``parent << 1`` for a left child, and ``parent << 1 | RIGHT`` for a right one
+type Edge = int  # ``parent << 1`` for a left child, and ``parent << 1 | RIGHT`` for a right one
 RIGHT = 1
 ROOT: Edge = RIGHT  # the root is element 0, and has only right children
 TO_PREVIOUS = 2 * ONE - 1  # ``2 * element - TO_PREVIOUS`` is the edge to the right of the actor's previous element

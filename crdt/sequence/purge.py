@@ -25,7 +25,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, ClassVar, TypeAlias
+from typing import Any, ClassVar
 
 from gossamer.crdt.core.causal import Needs, check_limits, read_limits
 from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK, ONE, Dot
@@ -38,7 +38,7 @@ from gossamer.crdt.sequence.spans import SPAN_LONG, Spans
 RUNS_PER_SPAN = 10  # a span takes as much memory as this many runs of an ``Author``
 SMALL_RUNS = 10_000  # a sequence with no more memory than this many runs is renumbered at once, in about 10 ms
 
-IsOrphan: TypeAlias = Callable[[Span, bool], bool]  # receives a child, and whether it would sort by its own actor
+type IsOrphan = Callable[[Span, bool], bool]  # receives a child, and whether it would sort by its own actor
 
 
 class Purge(Erase):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Any, ClassVar, TypeAlias
+from typing import Any, ClassVar
 
 from gossamer.crdt.core.actors import ActorTable
 from gossamer.crdt.core.causal import Clock, Op, Owner, Ranks, Rows, Seen, Store, Thaw
@@ -17,7 +17,7 @@ from gossamer.crdt.sequence.purge import Purge, finish_renumbering
 from gossamer.crdt.sequence.union import align_purges, unite
 
 # The sequence number and offset of a range's first element, and of its last. Unlike numbers, these never change.
-Edges: TypeAlias = tuple[int, int, int, int]
+type Edges = tuple[int, int, int, int]
 
 
 class SequenceStore(Fugue, Store):

@@ -7,7 +7,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from enum import Enum
 from functools import partial
-from typing import TypeAlias
 
 from gossamer.crdt.core.value import Value
 from gossamer.crdt.table_files.columns import Column
@@ -16,7 +15,7 @@ from gossamer.crdt.table_files.problems import BadCell, quoted
 from gossamer.crdt.table_files.times import DateReader, read_duration, read_time
 from gossamer.crdt.typed.plain import plain
 
-ReadCell: TypeAlias = Callable[[str], Value]  # raises ``BadCell``
+type ReadCell = Callable[[str], Value]  # raises ``BadCell``
 
 CHOICES_SHOWN = 12
 # Spreadsheets save TRUE and FALSE in the language of their user.

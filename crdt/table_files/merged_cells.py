@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Iterator
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from gossamer.crdt.table_files.workbook_cells import COVERED, ErrorCell
 
-SparseRow: TypeAlias = tuple[int, dict[int, str]]  # its number, and its filled cells by their column
+type SparseRow = tuple[int, dict[int, str]]  # its number, and its filled cells by their column
 
 
 class Merge(NamedTuple):

@@ -11,7 +11,7 @@ from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import PurePath
-from typing import IO, Any, NamedTuple, TypeAlias
+from typing import IO, Any, NamedTuple
 
 from gossamer.crdt.table_files.column_reader import NUMBER_KINDS
 from gossamer.crdt.table_files.columns import Columns
@@ -32,7 +32,7 @@ from gossamer.crdt.table_files.workbook_rows import is_workbook, read_workbook, 
 
 JSON_SUFFIXES = (".json", ".jsonl", ".ndjson")
 
-_FindSheet: TypeAlias = Callable[[ExpectedNames, list[str]], Sheet]  # it may add notices to the list
+type _FindSheet = Callable[[ExpectedNames, list[str]], Sheet]  # it may add notices to the list
 
 
 @contextmanager

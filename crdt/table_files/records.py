@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from types import NoneType
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.value import Value, canonical, check_key
@@ -26,8 +26,8 @@ from gossamer.crdt.typed.differences import differences
 from gossamer.crdt.typed.fields import has_fields, keys_of
 from gossamer.crdt.typed.forms import Form
 
-Fields: TypeAlias = dict[str, Value]
-LookUp: TypeAlias = Callable[[list[str]], Mapping[str, Value]]  # returns the stored records among these ids
+type Fields = dict[str, Value]
+type LookUp = Callable[[list[str]], Mapping[str, Value]]  # returns the stored records among these ids
 
 MODEL_REMEDY = "correct it, or change the model"
 

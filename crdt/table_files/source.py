@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import io
 from collections.abc import Callable, Iterator
-from typing import IO, TypeAlias
+from typing import IO
 
-Progress: TypeAlias = Callable[[str, int, int], None]  # takes a stage, the bytes that are done, and all bytes
+type Progress = Callable[[str, int, int], None]  # takes a stage, the bytes that are done, and all bytes
 
 BLOCK_BYTES = 256 << 10
 # Enough for a record that edits have grown. At four bytes a character, refusing a longer row takes 32 MiB.

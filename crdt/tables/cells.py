@@ -19,7 +19,7 @@ from gossamer.crdt.tables.query import in_utc, order_key, time_text
 from gossamer.crdt.typed.plain import unchecked_plain
 
 Cell: TypeAlias = int | float | str | bytes | None
-Affinity: TypeAlias = str  # the declared type of a column, such as "TEXT", to which SQLite converts
+type Affinity = str  # the declared type of a column, such as "TEXT", to which SQLite converts
 
 UTC_SUFFIX = "+00:00"  # ends the exact cell of each time that has a zone
 INTEGER_END = 1 << 63

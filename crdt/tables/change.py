@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.value import Value
@@ -12,8 +12,6 @@ from gossamer.crdt.tables.edits import is_equal
 from gossamer.crdt.tables.model import Model, known_fields
 from gossamer.crdt.tables.reading import ABSENT
 from gossamer.crdt.tables.unfit import UnfitLog
-
-Record = TypeVar("Record")
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _TIME_MS_MAX = (datetime.max.replace(tzinfo=UTC) - _EPOCH) // timedelta(milliseconds=1)
@@ -26,7 +24,7 @@ class _Extras:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RecordChange(_Extras, Generic[Record]):
+class RecordChange[Record](_Extras):
     """The record ``id`` went from ``old`` to ``new``. Either is None if the record is absent or invalid.
 
     ``member`` is the name of the member that wrote. It is None if several did, if the record came in a snapshot, or if
@@ -71,7 +69,7 @@ class PlainChange(NamedTuple):
     local: bool
 
 
-def record_change(model: Model, plain: PlainChange) -> RecordChange[Record]:
+def record_change[Record](model: Model, plain: PlainChange) -> RecordChange[Record]:
     """Convert both versions in ``plain`` to records of the model."""
     old, old_error = _read(model, plain.old)
     new, new_error = _read(model, plain.new)
@@ -83,7 +81,7 @@ def record_change(model: Model, plain: PlainChange) -> RecordChange[Record]:
     return change
 
 
-def watched_change(model: Model, unfit: UnfitLog | None, plain: PlainChange) -> RecordChange[Record] | None:
+def watched_change[Record](model: Model, unfit: UnfitLog | None, plain: PlainChange) -> RecordChange[Record] | None:
     """Return the change that a watch delivers for ``plain``, or None if it delivers nothing.
 
     ``unfit`` logs the records that do not fit the model. It is None for a strict table, whose watches also receive a

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import lru_cache
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 
@@ -36,8 +36,8 @@ RECORD_BYTES_MAX = 64 << 10
 BATCH_BYTES = 128 << 10  # a change ends with the record at which its operations reach this size
 OVERHEAD_BYTES = 16 << 10  # what a change of one record may take besides these operations
 
-_Path: TypeAlias = tuple[Any, ...]  # in wire form
-_Part: TypeAlias = tuple[Any, ...]  # a ``RecordPart``, without an amount of 0
+type _Path = tuple[Any, ...]  # in wire form
+type _Part = tuple[Any, ...]  # a ``RecordPart``, without an amount of 0
 
 _encode = msgspec.msgpack.Encoder().encode
 

@@ -22,7 +22,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import IntEnum
-from typing import TypeAlias
 
 from gossamer.crdt.core.clock import INDEX_MASK, Dot
 from gossamer.crdt.core.hlc import WEAK_STAMP_MAX
@@ -32,7 +31,7 @@ from gossamer.crdt.tables.generations import FIRST, Followed, Generation, Genera
 from gossamer.crdt.tables.migration_notes import USED, Origin, has_mark, origin_of
 from gossamer.crdt.types.register import Written
 
-_Marks: TypeAlias = dict[Written, Generation]
+type _Marks = dict[Written, Generation]
 
 
 class _Rank(IntEnum):

@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
-from typing import Annotated, NamedTuple, TypeVar
+from typing import Annotated, NamedTuple
 
 import msgspec
 
@@ -31,8 +31,6 @@ from gossamer.crdt.engine.writer import DocumentWriter
 from gossamer.crdt.tables.declared_names import has_generations
 from gossamer.crdt.types.map import MapStore
 from gossamer.crdt.types.register import RegisterStore, assign
-
-T = TypeVar("T")
 
 GENERATION = "generation"
 FIRST = 0
@@ -104,7 +102,7 @@ class GenerationMarks:
     def followed_by(self, column: str, dot: Dot) -> Followed:
         return self._of_cell(_cell_key(_FOLLOWS, column), dot, _decode_followed, Followed())
 
-    def _of_cell(self, key: str, dot: Dot, decode: Callable[[bytes], T], default: T) -> T:
+    def _of_cell[T](self, key: str, dot: Dot, decode: Callable[[bytes], T], default: T) -> T:
         for actor, raw in self._writes(key):
             if actor == dot & INDEX_MASK:
                 with suppress(msgspec.DecodeError):

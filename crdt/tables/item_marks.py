@@ -18,7 +18,6 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache
-from typing import TypeAlias
 
 import msgspec
 
@@ -37,7 +36,7 @@ ITEMS = "items"
 LACKS = "$gossamer.lacks"
 MARKS_CACHED = 256  # most items of a table have the same fields
 
-Fields: TypeAlias = frozenset[Keys]  # paths in an item
+type Fields = frozenset[Keys]  # paths in an item
 
 _decode_fields = msgspec.msgpack.Decoder(frozenset[tuple[str, ...]]).decode
 

@@ -17,7 +17,7 @@ MEMORY_BYTES_MAX = 4 << 20  # of the pages of one listing. Further ones wait in 
 ROW_BYTES = 150  # what Python needs for a row, besides its record
 
 Row: TypeAlias = tuple[Any, ...]  # an id, and the packed record unless only ids were asked for
-Page: TypeAlias = list[Row]
+type Page = list[Row]
 
 _LARGE_INTEGER = 1  # the code of an extension of MessagePack, whose data is the number in decimal
 _encode = msgspec.msgpack.Encoder().encode

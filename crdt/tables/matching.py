@@ -11,16 +11,15 @@ from collections import Counter, deque
 from collections.abc import Callable, Hashable
 from functools import cache, partial
 from itertools import pairwise
-from typing import TypeAlias
 
 from gossamer.crdt.core.value import Value, canonical
 from gossamer.crdt.tables.model import Sources
 from gossamer.crdt.tables.shape import Shape
 from gossamer.crdt.tables.spelling import meaning
 
-Matches: TypeAlias = dict[int, int]  # from indices of one list to those of another
+type Matches = dict[int, int]  # from indices of one list to those of another
 # Returns a key by which items are matched, such as their content or their id, or None if the item has no such key.
-Trait: TypeAlias = Callable[[Value], Hashable]
+type Trait = Callable[[Value], Hashable]
 
 
 def match_items(item: Shape, values: list[Value], others: list[Value], sources: Sources | None = None) -> Matches:

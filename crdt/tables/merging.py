@@ -15,7 +15,7 @@ from contextlib import suppress
 from functools import cmp_to_key, partial
 from itertools import accumulate, combinations
 from operator import itemgetter
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.value import Value, canonical
@@ -39,7 +39,7 @@ _CONFLICT = (
     "again, or use a dict, a set, or items with a field `id`"
 )
 
-_Bounds: TypeAlias = tuple[int, int]  # the items of the base before and after a run of items. -1 is the start
+type _Bounds = tuple[int, int]  # the items of the base before and after a run of items. -1 is the start
 
 
 class _Edit(NamedTuple):

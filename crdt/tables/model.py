@@ -20,7 +20,7 @@ from enum import Enum
 from functools import lru_cache
 from operator import attrgetter, length_hint
 from types import NoneType
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 
 import msgspec
 
@@ -53,7 +53,7 @@ _STEP = re.compile(r"\[(\d+)\]|\['?([^\]']*)'?\]|\.([^.\[]+)")
 _INTEGER = re.compile(r"-?\d{1,20}")
 
 
-Sources: TypeAlias = dict[int, tuple[Any, Value]]  # an object of the program and its plain dict, by the dict's ``id()``
+type Sources = dict[int, tuple[Any, Value]]  # an object of the program and its plain dict, by the dict's ``id()``
 
 
 class PlainModel(Hashable, Protocol):

@@ -11,7 +11,6 @@ tombstone normally hides both. In a plain map they would be visible, so its dele
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TypeAlias
 
 from gossamer.crdt.core.causal import Store
 from gossamer.crdt.core.path import Step, as_wire
@@ -25,7 +24,7 @@ from gossamer.crdt.types.map import MapStore, delete, write_delete
 PURGES_BYTES_MAX = 256 << 10
 ACTOR_BYTES = 24  # at most, for the range or the row of one actor
 
-Purgeable: TypeAlias = tuple[tuple[Step, ...], SequenceStore | RowStore]
+type Purgeable = tuple[tuple[Step, ...], SequenceStore | RowStore]
 
 
 def purge_fields(doc: DocumentWriter, key: str, id: str) -> None:

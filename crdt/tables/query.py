@@ -8,15 +8,15 @@ from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
-from typing import Any, TypeAlias
+from typing import Any
 from uuid import UUID
 
 import msgspec
 
 from gossamer.crdt.core.errors import InvalidValue
 
-Getter: TypeAlias = Callable[[str, str], Any]  # the value of a field, by the id of its record and its name
-SortKey: TypeAlias = tuple[str, Any]  # what kind of value it is, and a value that compares with the others of its kind
+type Getter = Callable[[str, str], Any]  # the value of a field, by the id of its record and its name
+type SortKey = tuple[str, Any]  # what kind of value it is, and a value that compares with the others of its kind
 
 NO_VALUE = ""  # the kind of None, which sorts before all others
 UNORDERED = "an unorderable value"

@@ -64,7 +64,7 @@ ABSENT: Any = object()  # stands for a missing record or field, since None is a 
 SHAPES_CACHED = 256  # most records of a table are created with the same parts
 
 Kind: TypeAlias = Literal["map", "list", "set", "text", "counter"]
-Parts: TypeAlias = dict[Keys, str | None]  # the kind by path in the record, or None if removed; () is the record itself
+type Parts = dict[Keys, str | None]  # the kind by path in the record, or None if removed; () is the record itself
 
 
 class RecordPart(NamedTuple):

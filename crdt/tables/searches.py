@@ -7,13 +7,11 @@ its member. A reader is a generator of requests (``Steps``), so the same code ru
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Generator, Sequence
-from typing import Any, Literal, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
 from gossamer.crdt.tables.query import Query
-
-T = TypeVar("T")
 
 Position: TypeAlias = tuple[bytes, int]  # the name of a table's change log, and the number of ids that were added to it
 
@@ -70,14 +68,14 @@ class Changes(NamedTuple):
 
 
 Request: TypeAlias = Search | Fetch | Changes
-Steps: TypeAlias = Generator[Request, Any, T]
+type Steps[T] = Generator[Request, Any, T]
 
 
 class NotCurrent(Exception):
     """The mirror lacks a write, a table or a column. Only the thread of its node can add that."""
 
 
-def run_steps(steps: Steps[T], answer: Callable[[Request], Any]) -> T:
+def run_steps[T](steps: Steps[T], answer: Callable[[Request], Any]) -> T:
     try:
         request = next(steps)
         while True:

@@ -34,7 +34,7 @@ from gossamer.crdt.tables.unfit import query_error
 from gossamer.crdt.tables.written_records import WrittenRecords
 from gossamer.crdt.typed.fields import TYPES_CACHED
 
-Written: TypeAlias = Mapping[str, Value]  # stored records by id. That of a deleted one is ``ABSENT``
+type Written = Mapping[str, Value]  # stored records by id. That of a deleted one is ``ABSENT``
 Overlay: TypeAlias = dict[str, Sequence[Cell] | None]  # the cells that replace those of some rows. None hides a row
 
 NOTHING_WRITTEN: Written = MappingProxyType({})
@@ -299,7 +299,7 @@ class TableReader:
 
     def _matching(
         self, query: Query, fields: Collection[str], stored: Iterator[tuple[str, Value]]
-    ) -> Generator[tuple[str, Any], None, None]:
+    ) -> Generator[tuple[str, Any]]:
         record: Any = None
 
         def value_of(_: str, name: str) -> Any:

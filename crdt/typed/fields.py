@@ -13,7 +13,7 @@ from datetime import date, datetime
 from enum import Enum
 from functools import lru_cache
 from pathlib import PurePath
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec import UNSET
@@ -26,10 +26,8 @@ _PYDANTIC_LEAVES: dict[str, type] = {
     **dict.fromkeys(("PastDate", "FutureDate"), date),
 }
 
-T = TypeVar("T")
 
-
-def cached(function: Callable[[Any], T]) -> Callable[[Any], T]:
+def cached[T](function: Callable[[Any], T]) -> Callable[[Any], T]:
     """Decorate a function of one type, so that it runs once for each."""
     return lru_cache(TYPES_CACHED)(function)
 

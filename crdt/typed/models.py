@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from datetime import date, datetime
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 
@@ -16,7 +16,7 @@ from gossamer.crdt.typed.fields import alias_paths, cached, is_model, keys_of, m
 from gossamer.crdt.typed.forms import Form, forms_of
 from gossamer.crdt.typed.plain import SCALARS, unchecked_plain
 
-Build: TypeAlias = Callable[[Form, Any], Any]  # converts a plain value to the type of a form, or raises ``ValueError``
+type Build = Callable[[Form, Any], Any]  # converts a plain value to the type of a form, or raises ``ValueError``
 
 # What pydantic's constrained types hold, by their names. Their forms have no class.
 _CONSTRAINED = {

@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from gossamer.crdt.typed.converter import forget_converters
 from gossamer.crdt.typed.custom import REGISTERED, CustomType
 from gossamer.crdt.typed.forms import forms_of
 from gossamer.crdt.typed.hints import annotations_of, resolved
 
-T = TypeVar("T")
 
-
-def register_type(
+def register_type[T](
     cls: type[T], encode: Callable[[T], Any], decode: Callable[[Any], T], *, schema: dict[str, Any] | None = None
 ) -> None:
     """Let instances of ``cls`` be values of messages, calls, tasks and stores: ``register_type(Fraction, str,

@@ -10,7 +10,7 @@ import operator
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from itertools import groupby
-from typing import Any, Self, TypeVar, overload
+from typing import Any, Self, overload
 
 from gossamer.crdt.core.clock import INDEX_BITS
 from gossamer.crdt.core.errors import InvalidValue
@@ -37,8 +37,6 @@ from gossamer.crdt.types.map import MapStore
 from gossamer.crdt.types.objects import Places
 from gossamer.crdt.types.placeholders import default_of
 
-H = TypeVar("H", bound=Handle)
-
 ELEMENT_HEADER_BYTES = 5  # the most that MessagePack puts before a string of bytes
 ELEMENT_HEADER_BYTES_MIN = 2
 
@@ -57,7 +55,7 @@ class List(SequenceHandle, Places[int]):
     _erase = EraseValues
 
     @overload
-    def insert(self, index: int, value: type[H]) -> H: ...
+    def insert[H: Handle](self, index: int, value: type[H]) -> H: ...
     @overload
     def insert(self, index: int, value: Value) -> None: ...
     def insert(self, index: int, value: Any) -> Any:
@@ -74,7 +72,7 @@ class List(SequenceHandle, Places[int]):
         return self._open(raw[1:].decode(), index) if raw[0] == OBJECT else None
 
     @overload
-    def append(self, value: type[H]) -> H: ...
+    def append[H: Handle](self, value: type[H]) -> H: ...
     @overload
     def append(self, value: Value) -> None: ...
     def append(self, value: Any) -> Any:

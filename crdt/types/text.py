@@ -8,7 +8,7 @@ from __future__ import annotations
 import operator
 from collections.abc import Callable
 from functools import wraps
-from typing import Annotated, Any, ClassVar, Concatenate, ParamSpec, Self, TypeVar, overload
+from typing import Annotated, Any, ClassVar, Concatenate, Self, overload
 
 from msgspec import Meta
 
@@ -27,9 +27,6 @@ from gossamer.crdt.sequence.sequence import SequenceStore
 from gossamer.crdt.types.cursor import SequenceHandle
 from gossamer.crdt.types.handle import shown
 from gossamer.crdt.types.placeholders import default_of
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 CHUNK = VALUE_BYTES_MAX // 4  # this many code points always fit into an operation, at 4 bytes each in UTF-8
 
@@ -78,7 +75,7 @@ class TextStore(SequenceStore):
         return self.content()
 
 
-def _reads(method: Callable[Concatenate[str, P], T]) -> Callable[Concatenate[Any, P], T]:
+def _reads[**P, T](method: Callable[Concatenate[str, P], T]) -> Callable[Concatenate[Any, P], T]:
     @wraps(method)
     def read(self: Any, *args: P.args, **named: P.kwargs) -> T:
         return method(self.value, *args, **named)

@@ -34,7 +34,7 @@ class Server:
         self.port = port
         self.command = command
 
-    def __enter__(self) -> "Server":
+    def __enter__(self) -> Server:
         self.start()
         return self
 

@@ -8,11 +8,8 @@ import logging
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AsyncExitStack, contextmanager, suppress
-from typing import TypeVar
 
 from gossamer import Agent, Fatal, NodeId, Quota, QuotaExceeded, RetryAfter, TaskContext
-
-T = TypeVar("T")
 
 TTL_S = 10  # the units that a crashed worker was using return after this time
 RETIRE_S = 30  # and its idle units after this time, unless it restarts
@@ -30,7 +27,7 @@ async def write(ctx: TaskContext, topic: str, pages: int) -> str:
     return f"All about {topic}"
 
 
-async def in_thread(call: Callable[[], T]) -> T:
+async def in_thread[T](call: Callable[[], T]) -> T:
     """Make a blocking call. A cancel cannot stop its thread, so this waits for it, and the quota stays in use."""
     job = asyncio.create_task(asyncio.to_thread(call))
     try:

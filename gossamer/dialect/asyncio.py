@@ -12,7 +12,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from sqlalchemy import URL, Engine, pool
 from sqlalchemy.dialects.sqlite.base import SQLiteExecutionContext
@@ -23,8 +23,6 @@ from sqlalchemy.util.concurrency import in_greenlet
 from gossamer import dbapi
 from gossamer.dialect.blocking import Dialect
 
-T = TypeVar("T")
-
 
 class ThreadedConnection(AdaptedConnection):
     """Its methods block the caller's greenlet, but not the event loop."""
@@ -33,7 +31,7 @@ class ThreadedConnection(AdaptedConnection):
         self._thread = ThreadPoolExecutor(1, "gossamer-sql")
         self._connection: Any = self.run(dbapi.connect, *arguments, **{**options, "check_same_thread": False})
 
-    def run(self, work: Callable[..., T], /, *arguments: Any, **options: Any) -> T:
+    def run[T](self, work: Callable[..., T], /, *arguments: Any, **options: Any) -> T:
         call = partial(copy_context().run, work, *arguments, **options)
         return await_only(asyncio.wrap_future(self._thread.submit(call)))
 

@@ -9,13 +9,11 @@ from __future__ import annotations
 import logging
 import traceback
 from collections.abc import Callable, Iterator
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from gossamer.mesh.base.loggers import escaping_logger
 
 log = escaping_logger("gossamer")
-
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 def write(
@@ -34,7 +32,7 @@ def write(
             traceback.print_exc()
 
 
-class Callback(Generic[Function]):
+class Callback[Function: Callable[..., Any]]:
     """A registered function, and the number of its failures."""
 
     __slots__ = ("call", "failures")
@@ -50,7 +48,7 @@ class Callback(Generic[Function]):
             write(log, logging.ERROR, "callback %r raised (failure %d); ignored", self.call, self.failures, wrong=wrong)
 
 
-class Callbacks(Generic[Function]):
+class Callbacks[Function: Callable[..., Any]]:
     """The functions for one purpose, in the order of registration. Any thread may add and remove them."""
 
     def __init__(self) -> None:

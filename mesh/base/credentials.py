@@ -9,9 +9,9 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from functools import partial
-from typing import BinaryIO, Literal, TypeAlias
+from typing import BinaryIO, Literal
 
-Finding: TypeAlias = Literal["is secret", "contains secret"]
+type Finding = Literal["is secret", "contains secret"]
 
 RULES_VERSION = 4  # raise it when the search finds more, so that cached results expire
 BLOCK_BYTES = 256 << 10  # searched at once

@@ -7,18 +7,17 @@ built, and not only when such a message arrives.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from gossamer.mesh.base.messages import LinkMessage, kinds
 from gossamer.transport.identity import NodeId
 
-Handler: TypeAlias = Callable[[NodeId, Any], object]
+type Handler = Callable[[NodeId, Any], object]
 """Gets the member that sent a message, and the message."""
-Handled: TypeAlias = dict[type[LinkMessage], Handler]
-T = TypeVar("T")
+type Handled = dict[type[LinkMessage], Handler]
 
 
-def join(*tables: Mapping[type[LinkMessage], T]) -> dict[type[LinkMessage], T]:
+def join[T](*tables: Mapping[type[LinkMessage], T]) -> dict[type[LinkMessage], T]:
     """Merge tables of handlers. Raises ``TypeError`` if two handle the same message."""
     joined: dict[type[LinkMessage], T] = {}
     for table in tables:

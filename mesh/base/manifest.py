@@ -7,9 +7,9 @@ A manifest is plain data, since every command and every node reads all of them. 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Literal, NamedTuple
 
-Reach: TypeAlias = Literal["chosen node", "any node", "any member"]
+type Reach = Literal["chosen node", "any node", "any member"]
 """What can answer a command: the node that the user means, any node of its mesh on this machine, or with ``--join``
 also a member on another machine."""
 

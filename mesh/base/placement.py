@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from hashlib import blake2b
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from gossamer.transport.identity import NodeId
 
@@ -38,10 +38,6 @@ class PlacementMember(Protocol):
     def is_keeper(self) -> bool: ...
 
 
-C = TypeVar("C", bound=PlacementMember)
-N = TypeVar("N", bound=bytes)
-
-
 def score(id: str, node: NodeId) -> bytes:
     """Return the weight of ``node`` for ``id``. Stored data is found by it, so it must never change."""
     return blake2b(id.encode(), digest_size=8, key=node).digest()
@@ -55,7 +51,7 @@ def rank(id: str, nodes: Iterable[NodeId]) -> list[NodeId]:
     return order
 
 
-def spread(order: Iterable[N], machines: Mapping[NodeId, str]) -> list[N]:
+def spread[N: bytes](order: Iterable[N], machines: Mapping[NodeId, str]) -> list[N]:
     """Return ``order`` with the first node of each machine in front, then the second of each, and so on.
 
     A node that ``machines`` lacks is on one of its own. The first node stays the first.
@@ -90,7 +86,7 @@ def tier(member: PlacementMember) -> tuple[bool, bool]:
     return member.has_disk, member.keeping == "yes"
 
 
-def eligible(members: Iterable[C]) -> list[C]:
+def eligible[C: PlacementMember](members: Iterable[C]) -> list[C]:
     """Return the present members whose copies count: those of the best ``tier`` among them.
 
     Full disks and suspected members count too, or a short fault would put new data in memory only.
@@ -100,12 +96,14 @@ def eligible(members: Iterable[C]) -> list[C]:
     return [member for member in present if tier(member) == best]
 
 
-def staying(members: Iterable[C]) -> list[C]:
+def staying[C: PlacementMember](members: Iterable[C]) -> list[C]:
     """Return the present members that are not stopping."""
     return [member for member in members if member.is_present and member.status != "stopping"]
 
 
-def successors(me: PlacementMember, members: Iterable[C], *, keeps_original: bool = False) -> list[C]:
+def successors[C: PlacementMember](
+    me: PlacementMember, members: Iterable[C], *, keeps_original: bool = False
+) -> list[C]:
     """Return the members to which ``me`` may hand over when it stops. The one most likely to stay comes first.
 
     Data on a disk never moves to a lower ``tier``. A script without a disk, or a laptop with ``keeper=False``, could
@@ -122,7 +120,7 @@ def successors(me: PlacementMember, members: Iterable[C], *, keeps_original: boo
     return sorted(able, key=preference)
 
 
-def away(members: Collection[C]) -> list[C]:
+def away[C: PlacementMember](members: Collection[C]) -> list[C]:
     """Return the members out of reach that may come back with data that no present member has."""
     silent = [member for member in members if member.state in ("suspect", "down")]
     if any(member.is_keeper and member.is_present for member in members):

@@ -13,12 +13,10 @@ from abc import abstractmethod
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from itertools import count
 from operator import attrgetter, call
-from typing import Any, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
-class Reader(AsyncIterator[T]):
+class Reader[T](AsyncIterator[T]):
     """An iterator that registers with ``readers``. A subclass implements ``_next``, and sets ``_filled`` to wake it."""
 
     _ends_with_node = True  # a blocking iterator then ends when the node stops, instead of raising ``Closed``
@@ -66,10 +64,7 @@ class Reader(AsyncIterator[T]):
         self._readers.remove(self)
 
 
-R = TypeVar("R", bound=Reader[Any])
-
-
-class Readers(Generic[R]):
+class Readers[R: Reader[Any]]:
     """All readers of one producer, in the order of their creation. It is false while there are none."""
 
     def __init__(self, check: Callable[[], object]) -> None:

@@ -8,13 +8,11 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext, suppress
 from math import inf
-from typing import TypeAlias, TypeVar
 
 from gossamer.transport.backoff import Backoff
 from gossamer.transport.upkeep import Upkeep, never
 
-T = TypeVar("T")
-NextCheck: TypeAlias = Callable[[], Awaitable[bool]]
+type NextCheck = Callable[[], Awaitable[bool]]
 
 RECHECK_S = 0.01  # the shortest time between two wake-ups of one waiter, however busy its node is
 
@@ -96,7 +94,7 @@ class Progress:
         return await wait_until(condition, next_check)
 
 
-async def retry(
+async def retry[T](
     attempt: Callable[[], Awaitable[T]],
     errors: type[Exception] | tuple[type[Exception], ...],
     pause: Backoff | float,

@@ -15,12 +15,10 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from gossamer.transport.system_env import LoopThread
-
-T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -66,7 +64,7 @@ def after_interrupt(cleanup: Callable[[], None]) -> None:
         call.cleanups.append(cleanup)
 
 
-def run_call(call: Call, work: Callable[[], Coroutine[Any, Any, T]], thread: LoopThread) -> T:
+def run_call[T](call: Call, work: Callable[[], Coroutine[Any, Any, T]], thread: LoopThread) -> T:
     """Return the result of ``work()``. ``thread`` runs the loop of ``call``, and no loop may run in this one."""
     context = copy_context()
     context.run(_CALL.set, call)

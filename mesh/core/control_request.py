@@ -86,11 +86,11 @@ class DangerousRequest(ControlRequest, frozen=True):
 class ControlStream(ControlRequest, frozen=True):
     """A request with any number of answers."""
 
-    def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         """The answers, as plain values. Nothing happens before the first step of the iteration."""
         raise NotImplementedError
 
-    def items_in_session(self, node: CoreNode, since_upload_s: Callable[[], float]) -> AsyncGenerator[Any, None]:
+    def items_in_session(self, node: CoreNode, since_upload_s: Callable[[], float]) -> AsyncGenerator[Any]:
         """Like ``items``, for a stream that has to know whether its client is busy sending another request."""
         return self.items(node)
 
@@ -106,7 +106,7 @@ class ControlUpload(ControlRequest, frozen=True):
 class ControlExchange(ControlRequest, frozen=True):
     """Like ``ControlUpload``, with any number of answers after the last item, such as reports of progress."""
 
-    def answers(self, node: CoreNode, items: AsyncIterator[Any]) -> AsyncGenerator[Any, None]:
+    def answers(self, node: CoreNode, items: AsyncIterator[Any]) -> AsyncGenerator[Any]:
         """The answers, as plain values. It reads all items before the first one."""
         raise NotImplementedError
 

@@ -171,7 +171,7 @@ class DirectoryCopy:
     def blocks(self, size: int) -> Iterator[bytes]:
         """The content of the files, in the order of ``take``."""
 
-        def read() -> Generator[bytes, None, None]:
+        def read() -> Generator[bytes]:
             for name in self._files:
                 with (self._folder / name).open("rb") as file:
                     yield from iter(partial(file.read, size), b"")

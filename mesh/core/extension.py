@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapp
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from random import Random
-from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Self, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Self
 
 from gossamer.mesh.base.dangers import Dangers
 from gossamer.mesh.base.errors import Closed
@@ -54,10 +54,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("gossamer.node")
 
-T = TypeVar("T")
-E = TypeVar("E", bound="Extension")
 
-Spawn: TypeAlias = Callable[[Coroutine[Any, Any, None], str], Any]
+type Spawn = Callable[[Coroutine[Any, Any, None], str], Any]
 """Runs a coroutine under a name until it ends or the node stops. What it returns has ``cancel()``."""
 
 
@@ -172,12 +170,12 @@ class Extension:
         """Before an erasure, remove cached data that other members know to be deleted. Returns why some may remain."""
         return []
 
-    async def _stored_items(self) -> AsyncGenerator[StoredItem, None]:
+    async def _stored_items(self) -> AsyncGenerator[StoredItem]:
         """Yield what this node keeps for the mesh outside of spaces. By default that is nothing."""
         return
         yield
 
-    def _items_at_stop(self, count: int) -> AsyncGenerator[StoredItem, None]:
+    def _items_at_stop(self, count: int) -> AsyncGenerator[StoredItem]:
         """Like ``_stored_items``, but called during the hand-over.
 
         Of the items that a backup needs, the caller keeps only the newest ``count``. An override may omit the others.
@@ -285,11 +283,11 @@ class Context:
         """Random bytes that cannot be guessed."""
         return self._env.entropy(size)
 
-    async def offload(self, work: Callable[[], T]) -> T:
+    async def offload[T](self, work: Callable[[], T]) -> T:
         """The result of ``work``, which runs off the event loop and must be short."""
         return await offloaded(self._env, work)
 
-    async def _offload_long(self, work: Callable[[], T]) -> T:
+    async def _offload_long[T](self, work: Callable[[], T]) -> T:
         """Like ``offload``, for work that waits for the disk. Checks of signatures do not queue behind it."""
         return await offloaded(self._env, work, Thread.LONG)
 
@@ -371,7 +369,7 @@ class Context:
         """Send a request to the handler that a member has passed to ``serve``. Raises what ``node.request`` raises."""
         return self.node.request(to, self._hidden(name), body, timeout=timeout)
 
-    def stream(self, to: NodeId, name: str, body: Any) -> AsyncGenerator[Any, None]:
+    def stream(self, to: NodeId, name: str, body: Any) -> AsyncGenerator[Any]:
         """Like ``request``, for a handler that is an async generator."""
         return self.node.stream(to, self._hidden(name), body)
 
@@ -411,7 +409,7 @@ class Context:
 
     # -- private namespaces ------------------------------------------------------------------------------------------
 
-    def extension(self, kind: type[E]) -> E:
+    def extension[E: Extension](self, kind: type[E]) -> E:
         """Return the instance of an extension that runs on this context."""
         return kind.of(self.node)
 

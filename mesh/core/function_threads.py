@@ -17,7 +17,7 @@ from contextlib import suppress
 from functools import partial
 from queue import Empty, SimpleQueue
 from types import FrameType, MethodType
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 from gossamer.mesh.base.own_code import is_own_code
 from gossamer.mesh.core.blocking import Blocking, is_loop_bound
@@ -33,7 +33,6 @@ HERE: contextvars.ContextVar[CoreNode] = contextvars.ContextVar("gossamer.node")
 
 _LOOP: contextvars.ContextVar[RunningLoop] = contextvars.ContextVar("gossamer.loop")
 
-T = TypeVar("T")
 _Job = tuple[Future[Any], Callable[[], Any]]
 _Outcome = tuple[Any, BaseException | None]
 
@@ -228,7 +227,7 @@ class _Threads(Executor):
         self._lock = threading.Lock()
         self._idle: list[SimpleQueue[_Job]] = []
 
-    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+    def submit[T](self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         result = _Result()
         result.set_running_or_notify_cancel()
         with self._lock:
@@ -268,5 +267,5 @@ class RunningLoop(BorrowedLoop):
         self._thread = threading.current_thread()
         self._begun = set()
 
-    def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    def run[T](self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         return cast(T, run_on(self._loop, work()))

@@ -9,14 +9,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from gossamer.mesh.base.errors import Closed
 
-T = TypeVar("T")
 
-
-def take(do: Callable[..., Any], acquire: Callable[[], Awaitable[T]], release: Callable[[T], Awaitable[object]]) -> Any:
+def take[T](
+    do: Callable[..., Any], acquire: Callable[[], Awaitable[T]], release: Callable[[T], Awaitable[object]]
+) -> Any:
     """Return the result of ``acquire``. If the caller is interrupted, pass that result to ``release`` instead."""
     results: list[T] = []
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import islice
-from typing import TypeAlias
 
 from gossamer.mesh.core.runtime import Runtime
 from gossamer.mesh.state.replica.logs.secret_change import META
@@ -16,7 +15,7 @@ SEEDS = b"seeds"  # in ``META``: the given addresses through which this node has
 KNOWN_MAX = 256  # members that are stored
 AFTER_ALL_KEYS = b"\xff" * (KEY_BYTES + 1)
 
-Known: TypeAlias = list[tuple[NodeId | None, list[str]]]  # each member with its addresses; None for a seed
+type Known = list[tuple[NodeId | None, list[str]]]  # each member with its addresses; None for a seed
 
 
 class KnownAddresses:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, Generic, Literal, TypeAlias, TypeVar
+from typing import Any, Literal, TypeAlias
 
 SERIES_MAX = 256  # combinations of labels; further ones are counted together, with ``OTHER`` in each label
 OTHER = "(other)"
@@ -18,8 +18,6 @@ Unit: TypeAlias = Literal["items", "bytes"]
 Labels: TypeAlias = tuple[str, ...]
 Fill: TypeAlias = tuple[float, float]  # what a queue holds, and its limit
 EMPTY: Fill = 0, 1  # a queue that does not exist yet
-
-T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -66,7 +64,7 @@ class Histogram:
         return lower
 
 
-class Series(Generic[T]):
+class Series[T]:
     """The time series of one metric: a record for each combination of label values.
 
     Never use text from a peer as a label value, since the peer could then use up all ``SERIES_MAX`` combinations.
@@ -176,6 +174,6 @@ class Metrics:
         return values
 
 
-def _declare(declared: dict[str, T], name: str, what: T) -> None:
+def _declare[T](declared: dict[str, T], name: str, what: T) -> None:
     if declared.setdefault(name, what) is not what:
         raise ValueError(f"the metric {name!r} is declared twice: give one of them another name")

@@ -34,7 +34,7 @@ AGAIN_MAX_S = 2.0
 NAMES_SHOWN = 8
 
 Positions: TypeAlias = dict[str, dict[str, int]]  # by stream and actor: the last sequence number
-Wait: TypeAlias = tuple[str, str]  # what waits, and the remedy
+type Wait = tuple[str, str]  # what waits, and the remedy
 
 log = logging.getLogger("gossamer.node")
 

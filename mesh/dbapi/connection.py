@@ -252,7 +252,7 @@ class Connection(sqlite3.Connection):
         for table in OWN_TABLES:
             cursor.execute(f"DROP TABLE {table}")
 
-    def iterdump(self, **options: Any) -> Generator[str, None, None]:
+    def iterdump(self, **options: Any) -> Generator[str]:
         with closing(sqlite3.connect("")) as copy:
             self.backup(copy)
             yield from copy.iterdump(**options)

@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 import sqlite3
-from typing import TypeVar
 
 from gossamer.crdt.core.errors import ChangeTooLarge
 from gossamer.crdt.core.root_errors import MayHaveHappened, MeshError, ValueRefused
 from gossamer.transport.errors import Misuse
-
-E = TypeVar("E", bound=sqlite3.Error)
 
 ONLY_A_COPY = "the file is only a copy of the replicated tables"
 ONLY_TABLES = "only tables and indexes replicate"
@@ -29,7 +26,7 @@ def refusal(what: str, advice: str) -> sqlite3.NotSupportedError:
     return sqlite3.NotSupportedError(f"{what} is not supported in a gossamer database: {advice}")
 
 
-def with_code(error: E, name: str) -> E:
+def with_code[E: sqlite3.Error](error: E, name: str) -> E:
     """Give ``error`` the attributes by which programs tell SQLite's errors apart."""
     error.sqlite_errorname = name
     error.sqlite_errorcode = getattr(sqlite3, name)

@@ -6,7 +6,7 @@ import sqlite3
 from collections.abc import Callable
 from contextlib import closing
 from itertools import count
-from typing import Any, Literal, NamedTuple, TypeAlias
+from typing import Any, Literal, NamedTuple
 
 from gossamer.crdt.declared.changeset import ALEMBIC_VERSIONS
 from gossamer.crdt.declared.declaration import scratch_database
@@ -24,7 +24,7 @@ from gossamer.mesh.dbapi.statements import Statement, statement_of, without_roll
 from gossamer.mesh.dbapi.transaction import Transaction
 
 # Which writes begin a transaction that the program has to commit.
-Begins: TypeAlias = Literal["none", "as in sqlite3", "all"]
+type Begins = Literal["none", "as in sqlite3", "all"]
 
 _COMPILATIONS = count()
 

@@ -18,8 +18,8 @@ from gossamer.mesh.dbapi.pragmas import pragma_of
 STATEMENTS_CACHED = 256
 
 SchemaKind: TypeAlias = Literal["create table", "create index", "add column", "drop table", "drop index", "set version"]
-ControlKind: TypeAlias = Literal["begin", "commit", "rollback", "savepoint", "release", "rollback to"]
-Kind: TypeAlias = Literal["read", "read version", "write", "describe", "setting"] | SchemaKind | ControlKind
+type ControlKind = Literal["begin", "commit", "rollback", "savepoint", "release", "rollback to"]
+type Kind = Literal["read", "read version", "write", "describe", "setting"] | SchemaKind | ControlKind
 
 SCHEMA_KINDS = frozenset(get_args(SchemaKind))
 WRITING_WORDS = ("insert", "replace", "update", "delete")

@@ -321,4 +321,4 @@ class Emit(Struct, frozen=True):
     fact: Fact
 
 
-Effect: TypeAlias = Send | Push | Serve | SetTimer | CancelTimer | Connect | Reach | Forget | CloseLink | Emit
+type Effect = Send | Push | Serve | SetTimer | CancelTimer | Connect | Reach | Forget | CloseLink | Emit

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Iterable, Iterator
-from typing import TypeAlias
 
 from msgspec import Struct
 
@@ -86,7 +85,7 @@ class InquiryEnded(Struct, frozen=True):
     finding: Finding
 
 
-InquiryEffect: TypeAlias = Effect | InquiryEnded
+type InquiryEffect = Effect | InquiryEnded
 
 
 class Inquiries:

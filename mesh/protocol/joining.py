@@ -30,7 +30,7 @@ The answers are computed on demand from the ``Surroundings``, since they depend 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Literal, Protocol, TypeVar, assert_never
+from typing import Literal, Protocol, assert_never
 
 from gossamer.mesh.base.errors import UNREACHED as UNREACHED
 from gossamer.mesh.protocol.effects import Slot
@@ -73,7 +73,6 @@ Awaited = Literal[
     "member record",
 ]
 
-E = TypeVar("E", bound=Exception)
 
 DISCOVERY_S = 1.0  # the shortest search by discovery: multicast asks four times, and an answer takes 12 ms
 JOIN_S = 10.0  # the longest search, for a node that was given addresses or whose first connection is under way
@@ -279,7 +278,7 @@ class Joining:
             return False
         return not self.may_be_alone or node.has_sign_of_mesh()
 
-    def explained(self, error: E) -> E:
+    def explained[E: Exception](self, error: E) -> E:
         """Return ``error``, which now names the unreached mesh if that may be its cause."""
         if (expiry := self.describe_expiry()) or self.misses_mesh():
             error.args = (f"{error}. The likely cause is that {UNREACHED}. {expiry or self.usual_advice}",)

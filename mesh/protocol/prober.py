@@ -15,7 +15,7 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass
 from random import Random
-from typing import NamedTuple, TypeAlias, assert_never
+from typing import NamedTuple, assert_never
 
 from msgspec import Struct
 
@@ -87,7 +87,7 @@ class Silent(Struct, frozen=True):
     member: NodeId
 
 
-ProberEffect: TypeAlias = Effect | Silent
+type ProberEffect = Effect | Silent
 
 
 class Stage(enum.Enum):

@@ -20,7 +20,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
 from itertools import filterfalse
-from typing import TypeAlias
 
 from msgspec import Struct
 
@@ -64,7 +63,7 @@ class Accused(Struct, frozen=True):
     member: NodeId
 
 
-RosterEffect: TypeAlias = Effect | MemberChanged | MemberDeparted | MemberForgotten | Accused
+type RosterEffect = Effect | MemberChanged | MemberDeparted | MemberForgotten | Accused
 
 
 class Roster:

@@ -64,7 +64,7 @@ Event: TypeAlias = (
     Started | LinkUp | LinkClosed | DialRefused | Received | Heard | TimerFired | LoopLate | Announce | Expel | Leave
     | Unreachable
 )  # fmt: skip
-SwimEffect: TypeAlias = Effect | MemberChanged | MemberDeparted | MemberForgotten
+type SwimEffect = Effect | MemberChanged | MemberDeparted | MemberForgotten
 
 TICK = ("swim", "tick")
 # The most frequent effects. ``_process`` passes them on before it tries its slower ``match``.

@@ -17,7 +17,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Protocol, TypeVar, runtime_checkable
+from typing import Protocol, runtime_checkable
 
 from gossamer.mesh.base.errors import Closed
 from gossamer.mesh.base.waits import wait_until
@@ -41,8 +41,6 @@ FAILURES_MAX = 10  # compactions of one space that gain nothing, as when a join 
 READERS_S = 30.0  # guess: the wait for a transfer, a backup or a statement that reads old data
 RECOVERY_S = 3.0  # guess: the wait for a few probes of a disk that has failed
 WORK_S = 600.0  # guess: the wait for one compaction, or for the deletion of what it has replaced
-
-T = TypeVar("T")
 
 
 @runtime_checkable
@@ -233,6 +231,6 @@ class Erasure:
             await asyncio.sleep(RETRY_S)
         return True
 
-    async def _on_disk_thread(self, work: Callable[[], T]) -> T:
+    async def _on_disk_thread[T](self, work: Callable[[], T]) -> T:
         self._require_writable()
         return await offloaded(self._services.env, work, Thread.DISK, to_end=True)

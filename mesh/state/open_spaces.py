@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
-from typing import TypeAlias
 
 from gossamer.mesh.base.callbacks import log as logger
 from gossamer.mesh.base.dangers import Danger
@@ -43,7 +42,7 @@ from gossamer.transport.identity import Origin
 BORROW_S = 8.0  # a command waits this long for a partial space: less than its caller waits for the answer
 FOREVER_S = 10 * 365 * 24 * 3600  # stands for "no timeout", so that every wait has a deadline
 
-ReadDisks: TypeAlias = Callable[[str, int, Callable[[], object]], Awaitable[None]]
+type ReadDisks = Callable[[str, int, Callable[[], object]], Awaitable[None]]
 
 
 def _check_name(name: str) -> None:

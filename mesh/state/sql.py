@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from gossamer.crdt.mirror.sql_results import SqlResult, shaped_rows
 from gossamer.mesh.base.errors import Closed, SpaceDropped
@@ -13,8 +13,6 @@ from gossamer.mesh.base.state_config import TURN_NS_MAX
 from gossamer.mesh.state.replica.replica import Replica
 from gossamer.mesh.state.replica.statements import Request
 from gossamer.transport.base import SECOND
-
-T = TypeVar("T")
 
 SHAPED_TOGETHER = 256  # rows between two looks at the clock
 
@@ -32,7 +30,7 @@ async def shaped(replica: Replica, returns: Any, result: SqlResult) -> list[Any]
     return rows
 
 
-class LiveQuery(Reader[T], Generic[T]):
+class LiveQuery[T](Reader[T]):
     """An async iterator of the rows of a statement: those of now, and then each result that differs from the last.
 
     The statement runs only when you ask for the next result, so a slow reader skips the results in between. After each

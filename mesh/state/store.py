@@ -6,12 +6,11 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, overload
+from typing import TYPE_CHECKING, Any, overload
 
 import msgspec
 
 from gossamer.mesh.base.bodies import as_type, encode_stored
-from gossamer.mesh.base.type_variables import Result
 from gossamer.mesh.state.base import records
 from gossamer.mesh.state.disk.volume import VolumeFull
 from gossamer.transport.base import FRAME_BYTES_MAX, Storage, StorageFault, Thread
@@ -28,8 +27,6 @@ UPDATE_BYTES_MAX = FRAME_BYTES_MAX  # size of the keys and values in one commit,
 RECORDS_PER_TURN = 64  # records that a scan reads before it yields to the event loop
 NAMED_KEYS_MAX = 5  # damaged keys that an error lists
 
-T = TypeVar("T")
-Default = TypeVar("Default")
 
 _decode = msgspec.msgpack.Decoder().decode
 
@@ -97,9 +94,9 @@ class Store:
             await offloaded(self._env, partial(self._storage.commit, puts, deletes), Thread.DISK)
 
     @overload
-    async def get(self, key: str, *, returns: type[T]) -> T | None: ...
+    async def get[T](self, key: str, *, returns: type[T]) -> T | None: ...
     @overload
-    async def get(self, key: str, default: Default, *, returns: type[T]) -> T | Default: ...
+    async def get[Default, T](self, key: str, default: Default, *, returns: type[T]) -> T | Default: ...
     @overload
     async def get(self, key: str, default: Any = None, *, returns: Any = None) -> Any: ...
     async def get(self, key: str, default: Any = None, *, returns: Any = None) -> Any:
@@ -123,7 +120,7 @@ class Store:
         return next(iter(self._storage.scan(records.STORE, self._prefix, self._prefix + b"\xff")), None) is None
 
     @overload
-    def scan(self, prefix: str = "", *, returns: type[T]) -> Scan[T]: ...
+    def scan[T](self, prefix: str = "", *, returns: type[T]) -> Scan[T]: ...
     @overload
     def scan(self, prefix: str = "", *, returns: Any = None) -> Scan: ...
     def scan(self, prefix: str = "", *, returns: Any = None) -> Scan:
@@ -151,7 +148,7 @@ class Store:
         return f"Store({self.name!r})"
 
 
-class Scan(Generic[Result]):
+class Scan[Result = Any]:
     """An async iterator of ``(key, value)`` pairs, as ``store.scan()`` returns it.
 
     Each step is a separate read, so you can cancel a step and continue the scan later. After the scan has ended,

@@ -10,14 +10,14 @@ from contextlib import contextmanager
 from datetime import datetime
 from functools import cached_property, partial
 from itertools import chain, count
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import gossamer.crdt as crdt
 from gossamer.crdt import Event
 from gossamer.crdt.core.paged import differing_keys
 from gossamer.crdt.mirror.index import Index, index_of
 from gossamer.crdt.tables.api.unique import Unique
-from gossamer.crdt.tables.change import PlainChange, Record, watched_change
+from gossamer.crdt.tables.change import PlainChange, watched_change
 from gossamer.crdt.tables.change import RecordChange as RecordChange
 from gossamer.crdt.tables.flat import plain_record
 from gossamer.crdt.tables.item_marks import watch_defaults
@@ -36,14 +36,13 @@ if TYPE_CHECKING:
     from gossamer.crdt.mirror.lookup import Lookup
     from gossamer.crdt.mirror.mirror_database import Connection
 
-T = TypeVar("T")
 
 TAKEN_IN_ONE_TURN = 1024  # changes, which take about 5 ms
 EXPIRED_IN_ONE_TURN = 256  # records, which take about 15 ms, or ten times that if they have lists or counters
 _WITHOUT_REFERENCES = 2  # the version of `marshal` in which equal values have equal bytes
 
 
-class Table(crdt.Table[Record], Generic[Record]):
+class Table[Record](crdt.Table[Record]):
     """A shared mapping of ids to typed records: a ``gossamer.crdt.Table`` in a space, which can also be watched."""
 
     _reads_at_once = (
@@ -105,7 +104,7 @@ class Table(crdt.Table[Record], Generic[Record]):
         self._rows.index().refresh(self._doc)
 
 
-class _TableAtOnce(crdt.Table[Record]):
+class _TableAtOnce[Record](crdt.Table[Record]):
     """The reads of a table for any thread. They use only the mirror, and raise ``NotCurrent`` unless that is."""
 
     def __init__(self, table: Table[Record]) -> None:
@@ -130,7 +129,7 @@ class _TableAtOnce(crdt.Table[Record]):
             raise NotCurrent
         return self._index().current_answers(self._outlined).call(_get, id)
 
-    def _read(self, steps: Callable[..., Steps[T]], *arguments: Any) -> T:
+    def _read[T](self, steps: Callable[..., Steps[T]], *arguments: Any) -> T:
         index = self._index()
         return run_steps(steps(index.audit(self._model), *arguments), index.current_answers(self._outlined).answer)
 
@@ -268,7 +267,7 @@ def _before_write(replica: Replica, subject: tuple[object, ...]) -> None:
         replica.doc.before_write = None
 
 
-class PlainWatch(Reader[T]):
+class PlainWatch[T](Reader[T]):
     """The unread changes of a table. ``convert`` makes an item of each, or None of one that is to be skipped.
 
     Internal: ``queued``, ``key``.
@@ -281,7 +280,7 @@ class PlainWatch(Reader[T]):
         self._replica = replica
         self._convert = convert
         self._view = _TableView.of(replica, key)
-        self._view.watches.add(self)  # type: ignore[arg-type]
+        self._view.watches.add(self)
         self._numbers = count()
         self._taken = 0  # counts the reads, to yield to the event loop at intervals
         self._unread: OrderedDict[int, _PackedChange] = OrderedDict()
@@ -305,7 +304,7 @@ class PlainWatch(Reader[T]):
     async def aclose(self) -> None:
         """Close the iterator. A pending ``__anext__`` also ends, after the items that are already queued."""
         await super().aclose()
-        self._view.watches.remove(self)  # type: ignore[arg-type]
+        self._view.watches.remove(self)
         if not self._view.watches:
             await self._view.aclose()
 
@@ -350,7 +349,7 @@ class PlainWatch(Reader[T]):
         return None
 
 
-class TableWatch(PlainWatch[RecordChange[Record]], Generic[Record]):
+class TableWatch[Record](PlainWatch[RecordChange[Record]]):
     """An async iterator of the changes in a table. The ``old`` of a change is the ``new`` of the one before it.
 
     Writers never wait for it. Once ``watch_events_max`` changes are unread, a further change of a record is merged with

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TypeAlias
 
 from gossamer.mesh.base.node_names import NAME_BYTES_MAX
 from gossamer.mesh.trust.invite import Invite
@@ -24,7 +23,7 @@ from gossamer.mesh.trust.statements import (
 from gossamer.mesh.trust.trust import Trust
 from gossamer.transport.identity import ED25519, KEY_BYTES, Identity, NodeId, Suite
 
-Entropy: TypeAlias = Callable[[int], bytes]
+type Entropy = Callable[[int], bytes]
 
 PREFIX = "gossamer-admin-"
 WEEK_MS = 7 * 86_400_000  # certificates last this long by default, so the only issuer may be down for a long weekend

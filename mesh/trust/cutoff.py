@@ -16,7 +16,7 @@ import msgspec
 
 from gossamer.transport.identity import NodeId, Origin, fingerprint
 
-Position: TypeAlias = tuple[str, Origin, int]  # stream, log, and a sequence in it
+type Position = tuple[str, Origin, int]  # stream, log, and a sequence in it
 _Cutoff: TypeAlias = dict[bytes, dict[bytes, Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]]]
 
 _decode = msgspec.msgpack.Decoder(_Cutoff).decode

@@ -22,13 +22,12 @@ import warnings
 from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress
 from importlib.machinery import PathFinder
-from typing import IO, NoReturn, TypeVar
+from typing import IO, NoReturn
 
 from gossamer.sim.base.errors import SimError
 from gossamer.sim.base.interrupts import interrupt
 from gossamer.sim.base.place import is_of_library
 
-T = TypeVar("T")
 Call = tuple[Callable[..., object], tuple[Hashable, ...]]
 
 CAN_FORK = sys.platform == "linux"  # the system libraries of macOS do not survive a fork
@@ -63,7 +62,7 @@ def repeat_in_parent(function: Callable[..., object], *args: Hashable) -> None:
     _requested[function, args] = None
 
 
-def run_forked(work: Callable[[], T], *, repeats_calls: bool = True) -> T:
+def run_forked[T](work: Callable[[], T], *, repeats_calls: bool = True) -> T:
     """Call ``work`` in a child process, and return its result, which must be picklable. Raises ``ChildDied``.
 
     Without ``repeats_calls``, this process stays unchanged: it ignores the child's imports and ``repeat_in_parent``.

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 # Not an attribute of the class: each assignment to one makes Python discard its caches for all subclasses.
 _active: ProcessGlobals | None = None
@@ -39,7 +37,7 @@ class ProcessGlobals(ABC):
                 wanted._enter()
         return before
 
-    def call(self, callback: Callable[..., T], *args: Any) -> T:
+    def call[T](self, callback: Callable[..., T], *args: Any) -> T:
         """Call ``callback`` with these globals. It may block, and so end during a later turn."""
         __tracebackhide__ = True
         before = self.switch(self)

@@ -6,14 +6,12 @@ The default hash is the object's address. With it, one program gave 12 different
 from __future__ import annotations
 
 import asyncio
-from typing import Any, TypeVar
+from typing import Any
 
 from gossamer.sim.base.occurrence import Owner
 
-T = TypeVar("T")
 
-
-class SimTask(asyncio.Task[T]):
+class SimTask[T](asyncio.Task[T]):
     """A task that hashes by its number in this world, and knows the process that owns it."""
 
     __slots__ = ("number", "owner")  # so that most tasks need no dict
@@ -29,7 +27,7 @@ class SimTask(asyncio.Task[T]):
         return self.number
 
 
-class SimFuture(asyncio.Future[T]):
+class SimFuture[T](asyncio.Future[T]):
     """A future that hashes by its number in this world."""
 
     __slots__ = ("number",)

@@ -8,19 +8,18 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable
-from typing import Any, Final, NoReturn, TypeVarTuple
+from typing import Any, Final, NoReturn
 
 from gossamer.sim.base.errors import NotSimulated
 
 _INSTEAD = "replace the code that needs it in the test"
 _ON_A_HOST = "call it in the program of a host"
-Ts = TypeVarTuple("Ts")
 
 
 class IsolatedLoop(asyncio.BaseEventLoop):
     """An event loop that refuses all real I/O. A subclass supplies the code that runs callbacks."""
 
-    def call_soon(self: Any, callback: Callable[[*Ts], object], *args: *Ts, context: Any = None) -> asyncio.Handle:
+    def call_soon[*Ts](self: Any, callback: Callable[[*Ts], object], *args: *Ts, context: Any = None) -> asyncio.Handle:
         if self._closed:
             self._check_closed()
         handle = asyncio.Handle(callback, args, self, context)

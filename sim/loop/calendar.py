@@ -10,14 +10,13 @@ import asyncio
 from collections.abc import Iterator
 from heapq import heapify, heappop, heappush
 from itertools import chain
-from typing import TypeAlias
 
 from gossamer.sim.base.occurrence import Occurrence
 
 PAGE_BITS = 20  # a page covers 2**20 ns, about 1 ms
 
 # Time, tie-breaker, sequence number and timer. The number is unique, so timers are never compared.
-CalendarEntry: TypeAlias = tuple[int, int, int, Occurrence | asyncio.TimerHandle]
+type CalendarEntry = tuple[int, int, int, Occurrence | asyncio.TimerHandle]
 
 
 class Calendar:

@@ -28,7 +28,7 @@ from contextlib import contextmanager
 from functools import partial
 from heapq import heappop
 from random import Random
-from typing import Any, TypeVar, TypeVarTuple
+from typing import Any
 
 from gossamer.sim.base.errors import Deadlock, Livelock, NotSimulated
 from gossamer.sim.base.occurrence import OWNER, Occurrence, Owner
@@ -37,9 +37,6 @@ from gossamer.sim.base.task import SimFuture, SimTask
 from gossamer.sim.loop.border import IsolatedLoop
 from gossamer.sim.loop.calendar import Calendar
 from gossamer.sim.loop.task_list import TaskList
-
-T = TypeVar("T")
-Ts = TypeVarTuple("Ts")
 
 STEPS_PER_INSTANT_MAX = 200_000  # more steps at one virtual time count as a livelock
 # Garbage is collected at fixed steps, so that finalizers run at the same points in every run.
@@ -129,14 +126,14 @@ class SimLoop(IsolatedLoop):
         self._soon.append(occurrence)
         return occurrence
 
-    def call_later(
+    def call_later[*Ts](
         self, delay: float, callback: Callable[[*Ts], object], *args: *Ts, context: contextvars.Context | None = None
     ) -> asyncio.TimerHandle:
         # Any positive delay lets time pass, or a loop that sleeps until a deadline would never reach it.
         delay_ns = max(1, round(min(delay, NEVER_S) * 1e9)) if delay > 0 else 0
         return self._call_at_ns(self.now + delay_ns, callback, args, context)
 
-    def call_at(
+    def call_at[*Ts](
         self, when: float, callback: Callable[[*Ts], object], *args: *Ts, context: contextvars.Context | None = None
     ) -> asyncio.TimerHandle:
         exact = round(min(max(when, 0.0), NEVER_S) * 1e9)
@@ -176,7 +173,7 @@ class SimLoop(IsolatedLoop):
 
     # -- handles ---------------------------------------------------------------------------------------------------
 
-    def call_soon_threadsafe(
+    def call_soon_threadsafe[*Ts](
         self, callback: Callable[[*Ts], object], *args: *Ts, context: contextvars.Context | None = None
     ) -> asyncio.Handle:
         if threading.get_ident() != self.thread:
@@ -207,7 +204,7 @@ class SimLoop(IsolatedLoop):
             self._steppable.clear()
             self._ready.append(handle)
 
-    def run_in_executor(self, executor: object, work: Callable[[*Ts], T], *args: *Ts) -> asyncio.Future[T]:
+    def run_in_executor[*Ts, T](self, executor: object, work: Callable[[*Ts], T], *args: *Ts) -> asyncio.Future[T]:
         """Run the work on this loop after a short delay, since a loop outside of a ``World`` has no threads."""
 
         async def later() -> T:
@@ -227,7 +224,7 @@ class SimLoop(IsolatedLoop):
         future.number = self._numbers
         return future
 
-    def create_task(  # type: ignore[override]
+    def create_task[T](
         self,
         coro: Coroutine[Any, Any, T],
         *,

@@ -6,11 +6,8 @@ import os
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TypeVar
 
 from gossamer.sim.machine.machine import LockState, Process
-
-T = TypeVar("T")
 
 
 class SimFileLock:
@@ -65,7 +62,7 @@ class SimDirectories:
         finally:
             self._process.locals.pop(key, None)
 
-    async def find_host(self, directory: Path, ask_socket: Callable[[Path], Awaitable[T]]) -> T | None:
+    async def find_host[T](self, directory: Path, ask_socket: Callable[[Path], Awaitable[T]]) -> T | None:
         key = _host_key(directory)
         hosts = (process.locals[key] for process in self._process.machine.processes if key in process.locals)
         return next(hosts, None)

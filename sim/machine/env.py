@@ -10,7 +10,7 @@ from collections.abc import Callable, Container, Coroutine, Sequence
 from contextvars import Context
 from functools import partial
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 from gossamer.mesh.base.waits import wait_until
 from gossamer.sim.base.errors import Gone
@@ -29,8 +29,6 @@ from gossamer.transport.identity import Suite
 from gossamer.transport.spool import Spool, Spools
 from gossamer.transport.tasks import cancel_and_wait, unobserved_context
 from gossamer.transport.upkeep import CURRENT as UPKEEP
-
-T = TypeVar("T")
 
 OFFLOAD_LEAST_NS = 100_000  # a thread's hand-over and a small commit on an SSD
 OFFLOAD_MEAN_NS = MILLISECOND  # the mean of the random delay that is added to that
@@ -140,7 +138,7 @@ class SimEnv:
         self.process.leader.locals.setdefault(SimStorage, {})[data] = storage
         return storage
 
-    def offload(
+    def offload[T](
         self, work: Callable[[], T], done: Callable[[T | BaseException], None], thread: Thread = Thread.SHORT
     ) -> None:
         """Run ``work`` after a random delay. If the process dies before that, ``settle_disk`` decides its fate."""
@@ -169,7 +167,7 @@ class SimEnv:
     def directories(self) -> SimDirectories:
         return SimDirectories(self.process)
 
-    def compute(self, size: int, function: Callable[..., T], *arguments: Any) -> T:
+    def compute[T](self, size: int, function: Callable[..., T], *arguments: Any) -> T:
         return function(*arguments)
 
     def adapt_sql(self, connection: Any) -> None:

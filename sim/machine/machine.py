@@ -13,7 +13,7 @@ import os
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from random import Random
-from typing import Any, Protocol, TypeVarTuple
+from typing import Any, Protocol
 from weakref import WeakKeyDictionary
 
 from gossamer.mesh.base.simulated_process import SIMULATED
@@ -27,8 +27,6 @@ from gossamer.sim.machine.file_system import FileSystem
 from gossamer.sim.machine.folder import Folder
 from gossamer.sim.machine.storage import Disk
 from gossamer.transport.base import Conduit
-
-Ts = TypeVarTuple("Ts")
 
 FIRST_FREE_PORT = 49_152
 
@@ -260,7 +258,7 @@ class Process:
         """Schedule ``callback`` for now, after the current step."""
         return self.loop.soon(callback, self, self.context)
 
-    def call(self, callback: Callable[[*Ts], object], *args: *Ts) -> None:
+    def call[*Ts](self, callback: Callable[[*Ts], object], *args: *Ts) -> None:
         """Call ``callback`` at once, later if the process is paused, or never if it is dead."""
         self.loop.happen(self, self.context, callback, args)
 

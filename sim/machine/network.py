@@ -13,7 +13,7 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial
 from random import Random
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol
 
 from gossamer.sim.base.faults import Bandwidth, Duplicates, Fault, Firewall, Partition, Rule
 from gossamer.sim.base.seed import Seed, Source, chance, exponentials
@@ -27,7 +27,7 @@ HELD: Final = -2
 WAVES: Final = 16  # a multicast to at least twice as many machines arrives in this many batches
 WAVE_NS: Final = 250_000  # batches arrive at multiples of this, so that a machine reads many datagrams at a time
 Tally = dict[str, int]  # counts of packets, by outcome
-Recipient: TypeAlias = tuple[Machine, Callable[[], None]]  # a machine, and the function that delivers a datagram there
+type Recipient = tuple[Machine, Callable[[], None]]  # a machine, and the function that delivers a datagram there
 
 
 class GroupMember(Protocol):

@@ -17,7 +17,7 @@ from enum import Enum
 from functools import partial
 from pathlib import Path
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple
 
 from gossamer.sim.base.place import is_of_library
 from gossamer.sim.loop.bound import globals_of
@@ -26,8 +26,7 @@ from gossamer.sim.process.bytecode import code_of
 from gossamer.sim.process.module_state import modules_used_by, objects_in
 from gossamer.sim.process.patches import origin_of
 
-T = TypeVar("T")
-Main: TypeAlias = Callable[[], object] | str | os.PathLike[str]
+type Main = Callable[[], object] | str | os.PathLike[str]
 
 # An argument that names the app of a server: ``api:app``, ``--app=shop.api:create()``.
 _APP_ARGUMENT = re.compile(r"(?:--[\w-]+=)?(?P<package>\w+)[\w.]*:[^\W\d][\w.]*(?:\(.*\))?")
@@ -78,7 +77,7 @@ def _function(main: Callable[[], object], app: AppModules) -> EntryPoint:
     return EntryPoint(title, partial(_call, function), own_app)
 
 
-def reloading(main: Callable[..., T], app: AppModules) -> tuple[Callable[..., T], AppModules] | None:
+def reloading[T](main: Callable[..., T], app: AppModules) -> tuple[Callable[..., T], AppModules] | None:
     """Return a function that calls the running process's own copy of ``main``, and the rules for that process.
 
     Returns ``None`` unless ``main`` can be found in a module that is loaded anew.

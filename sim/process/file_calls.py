@@ -17,7 +17,7 @@ from typing import Any, ClassVar
 from gossamer.sim.machine.machine import Process
 from gossamer.sim.machine.read_only import exempt
 from gossamer.sim.process.scheduler import Scheduler
-from gossamer.sim.process.stand_ins import STAND_INS, F, Function
+from gossamer.sim.process.stand_ins import STAND_INS, Function
 
 _IMMUTABLE = 1 << 8  # Py_TPFLAGS_IMMUTABLETYPE
 _FLAGS_OFFSET = object.__basicsize__ + 19 * ctypes.sizeof(ctypes.c_void_p)  # of ``tp_flags`` in a type
@@ -57,7 +57,9 @@ def scheduler_for_files() -> Scheduler | None:
     return scheduler if scheduler is not None and scheduler.loop.thread == _thread.get_ident() else None
 
 
-def file_stand_in(owner: object, *names: str, for_test: Callable[..., object] | None = None) -> Callable[[F], F]:
+def file_stand_in[F: Function](
+    owner: object, *names: str, for_test: Callable[..., object] | None = None
+) -> Callable[[F], F]:
     """Like ``stand_in``, for a call on files. If the test itself calls, ``for_test`` first gets the arguments."""
 
     def register(function: F) -> F:

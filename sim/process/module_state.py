@@ -14,7 +14,7 @@ from enum import Enum
 from functools import cached_property, partial
 from itertools import chain, islice
 from types import CellType, CodeType, FunctionType, MemberDescriptorType, MethodType, ModuleType
-from typing import Any, TypeAlias
+from typing import Any
 
 from gossamer.sim.base.place import is_of_library
 from gossamer.sim.loop.bound import globals_of
@@ -29,9 +29,9 @@ _CONTAINERS = (*_COLLECTIONS, partial, MethodType, CellType)
 _DEFINITIONS = (ModuleType, FunctionType, type, property, staticmethod, classmethod, MemberDescriptorType)
 _MISSING = object()
 
-Fingerprints: TypeAlias = dict[str, list[object]]  # by "module.name"
+type Fingerprints = dict[str, list[object]]  # by "module.name"
 # Returns what stands for a value in a fingerprint, and the values in it.
-_Reader: TypeAlias = Callable[[Any], tuple[object, Iterable[object]]]
+type _Reader = Callable[[Any], tuple[object, Iterable[object]]]
 
 
 class ModuleState:

@@ -10,12 +10,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from types import FunctionType
-from typing import Any, TypeVar
+from typing import Any
 
 from gossamer.sim.process.scheduler import Scheduler
 
 Function = Callable[..., Any]
-F = TypeVar("F", bound=Function)
 
 STAND_INS: list[tuple[Any, str, Callable[[Function], Function]]] = []
 """A module or class, the name of its function, and what makes the replacement from the original."""
@@ -24,7 +23,7 @@ HOST_STAND_INS: list[tuple[Any, str, Callable[[Function], Function]]] = []
 """The patches that a world installs with its first host, so that they cost worlds of bare nodes nothing."""
 
 
-def stand_in(owner: object, *names: str) -> Callable[[F], F]:
+def stand_in[F: Function](owner: object, *names: str) -> Callable[[F], F]:
     """Decorator: in a running world, call ``function(scheduler, original, *args)`` instead of ``owner.name(*args)``."""
 
     def register(function: F) -> F:
@@ -34,7 +33,7 @@ def stand_in(owner: object, *names: str) -> Callable[[F], F]:
     return register
 
 
-def host_stand_in(owner: object, *names: str) -> Callable[[F], F]:
+def host_stand_in[F: Function](owner: object, *names: str) -> Callable[[F], F]:
     """Like ``stand_in``, but only for the processes of hosts."""
 
     def register(function: F) -> F:

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Executor, Future, ProcessPoolExecutor, ThreadPoolExecutor
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakSet, ref
 
 from gossamer.mesh.core.executor_jobs import KilledOnCancel
@@ -20,8 +20,6 @@ from gossamer.mesh.core.function_threads import _Threads
 from gossamer.sim.process.scheduler import MainThread, OsThread, Scheduler
 from gossamer.sim.process.stand_ins import STAND_INS, Function, host_stand_in, is_on_host, stand_in
 from gossamer.sim.process.unwinding import WorldEnded
-
-T = TypeVar("T")
 
 POOL_SIZE = 32  # size of a pool without ``max_workers``; Python's default depends on the cores of the real machine
 
@@ -244,7 +242,7 @@ def _shutdown(scheduler: Scheduler, original: Function, pool: Any, *args: Any, *
 _DEFAULT_POOL = ThreadPoolExecutor(POOL_SIZE, "asyncio")  # only its copies ever have threads
 
 
-def run_in_executor(
+def run_in_executor[T](
     loop: asyncio.AbstractEventLoop, executor: Executor | None, work: Callable[..., T], *args: Any
 ) -> asyncio.Future[T]:
     """``loop.run_in_executor``. The executors of a node get a simulated thread for each job."""
@@ -277,7 +275,7 @@ def _can_start_children() -> bool:
     return os.name == "posix" and scheduler is not None and is_on_host(scheduler)
 
 
-def _call_with_copies(work: Callable[..., T], *args: Any) -> T:
+def _call_with_copies[T](work: Callable[..., T], *args: Any) -> T:
     """Stand in for the child of a pool, which gets its work and returns its result through ``pickle``."""
     work, args = pickle.loads(pickle.dumps((work, args)))
     value: T = pickle.loads(pickle.dumps(work(*args)))

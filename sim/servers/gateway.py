@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any, ClassVar, Generic, Protocol, TypeVar, cast
+from typing import Any, ClassVar, Protocol, cast
 
 from gossamer.sim.machine.machine import Process
 from gossamer.sim.servers.session import BUFFER_BYTES_MAX, Session
@@ -43,10 +43,7 @@ class RealServer(Protocol):
     def kill(self) -> None: ...
 
 
-R = TypeVar("R", bound=RealServer)
-
-
-class Gateway(Generic[R]):
+class Gateway[R: RealServer]:
     """The proxy for one server process, from its start to its exit. ``exited`` receives the exit code."""
 
     PUNCTUAL_NS: ClassVar[int] = 0  # for this long after a request, no timer is late

@@ -6,7 +6,7 @@ import signal
 import socket
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import ClassVar, TypeVar
+from typing import ClassVar
 
 from gossamer.sim.base.errors import SimError
 from gossamer.sim.machine.machine import Process
@@ -17,7 +17,6 @@ from gossamer.sim.servers.server import BaseServer, Installation, check_port, se
 from gossamer.sim.servers.services import ServerServices
 from gossamer.sim.servers.session import Session
 
-T = TypeVar("T")
 Exchange = Callable[[bytes], bytes]  # sends a request, and returns all that the server answers without time passing
 
 
@@ -60,7 +59,7 @@ class PreloadedServer(BaseServer):
         """The TCP options that the server would set, if it did not listen on a Unix socket."""
         raise NotImplementedError
 
-    def _ask(self, conversation: Callable[[Exchange], T]) -> T:
+    def _ask[T](self, conversation: Callable[[Exchange], T]) -> T:
         if not self._installations:
             raise ValueError(f"this {self} is not on a host: pass it to world.host, and query it inside `with World()`")
         if len(self._installations) > 1:
@@ -86,7 +85,7 @@ class PreloadedGateway(Gateway[Lockstep]):
         session.options = {**self._options, **session.options}
         return session
 
-    def ask(self, conversation: Callable[[Exchange], T]) -> T:
+    def ask[T](self, conversation: Callable[[Exchange], T]) -> T:
         """Give the test a session that bypasses the network. ``conversation`` gets a function that sends a request."""
 
         def exchange(request: bytes) -> bytes:

@@ -12,9 +12,8 @@ from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from itertools import zip_longest
-from typing import Literal, NamedTuple, TypeVar
+from typing import Literal, NamedTuple
 
-T = TypeVar("T")
 Kind = Literal["input", "output", "timer"]  # no client sees the last, but it shifts the steps of the world
 
 EVENTS_MAX = 200_000  # later ones are not compared
@@ -94,6 +93,6 @@ class Transcript:
         )
 
 
-def _first_difference(one: Sequence[T], other: Sequence[T]) -> int:
+def _first_difference[T](one: Sequence[T], other: Sequence[T]) -> int:
     """Return the first index at which the items differ, or else their length."""
     return next((index for index, pair in enumerate(zip_longest(one, other)) if pair[0] != pair[1]), len(one))

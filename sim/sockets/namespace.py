@@ -17,11 +17,9 @@ from contextlib import ExitStack, suppress
 from functools import cache
 from pathlib import Path
 from queue import SimpleQueue
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from gossamer.sim.base import forks
-
-T = TypeVar("T")
 
 _CLONE_NEWUSER: Final = 0x1000_0000
 _CLONE_NEWNET: Final = 0x4000_0000
@@ -224,7 +222,7 @@ def _run_errands(errands: SimpleQueue[Callable[[], None]]) -> None:
         errands.get()()
 
 
-def _as_errand(errands: SimpleQueue[Callable[[], None]], call: Callable[[], T]) -> T:
+def _as_errand[T](errands: SimpleQueue[Callable[[], None]], call: Callable[[], T]) -> T:
     outcomes: SimpleQueue[tuple[Any, BaseException | None]] = SimpleQueue()
 
     def errand() -> None:
@@ -241,7 +239,7 @@ def _as_errand(errands: SimpleQueue[Callable[[], None]], call: Callable[[], T]) 
     return result
 
 
-def in_real_network(call: Callable[[], T]) -> T:
+def in_real_network[T](call: Callable[[], T]) -> T:
     """Make a call that opens sockets or starts a process, in the real network. The caller must not be simulated."""
     if sys.platform != "linux":
         return call()

@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from concurrent.futures import BrokenExecutor, Executor, Future
 from threading import Thread
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
 class DaskExecutor(Executor):
@@ -22,7 +20,7 @@ class DaskExecutor(Executor):
         self._pending: set[Future[Any]] = set()
         client.subscribe_topic("all", self._on_event)
 
-    def submit(self, work: Callable[..., T], /, *args: Any, **options: Any) -> Future[T]:
+    def submit[T](self, work: Callable[..., T], /, *args: Any, **options: Any) -> Future[T]:
         if not self._has_workers():
             raise BrokenExecutor("the Dask cluster has no workers")
         future = self._executor.submit(work, *args, **options)

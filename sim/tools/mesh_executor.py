@@ -6,13 +6,11 @@ import os
 from collections.abc import Callable
 from concurrent.futures import Future
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from gossamer.mesh.base import extensions
 from gossamer.sim.scenario import import_folders
 from gossamer.sim.tools.dask_executor import DaskExecutor
-
-T = TypeVar("T")
 
 
 def start_cluster(scenario_name: str) -> Any:
@@ -30,7 +28,7 @@ class MeshExecutor(DaskExecutor):
         super().__init__(client)
         self._working_folder = Path.cwd().relative_to(root).as_posix()
 
-    def submit(self, work: Callable[..., T], /, *args: Any, **options: Any) -> Future[T]:
+    def submit[T](self, work: Callable[..., T], /, *args: Any, **options: Any) -> Future[T]:
         (batch,) = args
         file, colons, wanted = batch.name.partition("::")
         if file.endswith(".py"):

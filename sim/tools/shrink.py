@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import TypeVar
 
 from gossamer.mesh.core.diagnosis import counted
 from gossamer.sim.base.faults import Fault
@@ -21,8 +20,6 @@ from gossamer.sim.scenario import Scenario
 from gossamer.sim.servers.transcript import Transcript
 from gossamer.sim.tools.second_run import DoesNotReplay, why_no_replay
 from gossamer.sim.tools.silence import silent_hosts
-
-T = TypeVar("T")
 
 RUNS_MAX = 400  # a guess: takes half a minute to two minutes with five nodes
 SHORTEST_NS = 100_000_000  # the lower limit for a wait
@@ -224,7 +221,7 @@ class Shrinker:
         self._sound = bare
         return True
 
-    def _ddmin(self, items: Sequence[T], attempt: Callable[[Sequence[T]], bool]) -> None:
+    def _ddmin[T](self, items: Sequence[T], attempt: Callable[[Sequence[T]], bool]) -> None:
         """Remove ever smaller chunks of ``items``. ``attempt`` returns whether the run still fails with the rest."""
         kept = list(items)
         parts = 2

@@ -123,7 +123,7 @@ class Sweep:
         self._struck: set[tuple[Place, str]] = set()  # with the kind of fault
         self._is_limited = False
 
-    def list_places(self) -> Generator[Trial, None, None]:
+    def list_places(self) -> Generator[Trial]:
         """Yield the run without faults of each seed. One that fails has nothing to gain from faults."""
         for seed, _, trial in self._run_all([(seed, None) for seed in self._seeds]):
             if not trial.result.broke:
@@ -131,15 +131,13 @@ class Sweep:
                 self._is_limited |= trial.is_limited
             yield trial
 
-    def try_places(self) -> Generator[Trial, None, None]:
+    def try_places(self) -> Generator[Trial]:
         for _, fault, trial in self._run_all(self.planned):
             if fault is not None and trial.has_struck:
                 self._struck.add((_place_of(fault), fault.kind))
             yield trial
 
-    def _run_all(
-        self, items: Sequence[tuple[int, Planned | None]]
-    ) -> Generator[tuple[int, Planned | None, Trial], None, None]:
+    def _run_all(self, items: Sequence[tuple[int, Planned | None]]) -> Generator[tuple[int, Planned | None, Trial]]:
         scenario = self._scenario
         with worker_pool(scenario, partial(_run_in_worker, scenario.spelled), self._jobs, runs_per_item=1) as pool:
             for (seed, fault), answer in zip(items, pool.map(items), strict=True):

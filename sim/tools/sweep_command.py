@@ -26,7 +26,7 @@ def run_sweep(
     summary = Summary(scenario.spelled, is_sweep=True)
     saved: dict[str, Subject] = {}  # the first run of each kind of failure
 
-    def follow(trials: Generator[Trial, None, None], total: int, what: str) -> None:
+    def follow(trials: Generator[Trial], total: int, what: str) -> None:
         with closing(trials), Bar(total, what, quiet=as_json) as bar:
             for trial in trials:
                 result = trial.result

@@ -21,12 +21,9 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from multiprocessing.connection import wait
 from multiprocessing.util import Finalize
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from gossamer.sim.base.forks import CLEAN_UP_S, ChildDied, child_died
-
-Item = TypeVar("Item")
-Value = TypeVar("Value")
 
 EXIT_S = CLEAN_UP_S + 5  # a worker first waits for its forked child, and is killed after this time
 AHEAD_MAX = 1000  # items per worker that may begin before the caller takes a result; a guess, which needs a few MB
@@ -79,7 +76,7 @@ class _Child:
         return self.process.exitcode or 0
 
 
-class WorkerPool(Generic[Item, Value]):
+class WorkerPool[Item, Value]:
     """Calls ``function`` in at most ``size`` spawned processes, which first call ``prepare``.
 
     A worker is replaced after ``items_per_worker`` items. Leaving the ``with`` block ends all workers.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncIterator, Callable
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 import pytest
 
@@ -19,7 +19,6 @@ from gossamer.transport.opening import Refusal
 from gossamer.transport.system_env import SystemEnv
 from tests.transport.sockets import WAIT_S
 
-T = TypeVar("T")
 PATIENT = DialerConfig(handshake_timeout_s=3600.0)  # whoever is half-open stays so, and nothing here hangs on seconds
 SECRET = admission("m", secret="s", open=False, stretch=lambda secret, salt: (secret + salt).ljust(32)[:32])
 OTHER = admission("m", secret="t", open=False, stretch=lambda secret, salt: (secret + salt).ljust(32)[:32])
@@ -29,7 +28,7 @@ def no_storage(data: str | None) -> NoReturn:
     raise AssertionError("no storage here")
 
 
-def told(diary: list[T]) -> Callable[[T], None]:
+def told[T](diary: list[T]) -> Callable[[T], None]:
     """Write into ``diary``, and wake whoever waits in ``until``."""
 
     def write(entry: T) -> None:

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from gossamer.transport.base import MILLISECOND, SECOND, Announcement, Env, Hint, Timer, ignore
 from gossamer.transport.bounded_dict import BoundedDict
@@ -25,7 +25,7 @@ GATHER_NS = 2 * MILLISECOND  # addresses of a node that arrive within this time 
 REREAD_NS = 3 * SECOND  # between readings of the interfaces, which take 0.5 ms each (guess)
 UNRETURNED_MAX = 2  # consecutive queries that may fail to loop back; the last one may still be in flight
 _ERRORS_MAX = 64
-_InterfaceKey: TypeAlias = tuple[int, int | str]  # the IP version, and the interface's index or else its address
+type _InterfaceKey = tuple[int, int | str]  # the IP version, and the interface's index or else its address
 
 
 class LanMulticast:

@@ -22,7 +22,7 @@ from collections.abc import Hashable
 from dataclasses import dataclass
 from functools import lru_cache
 from random import Random
-from typing import Annotated, Generic, TypeAlias, TypeVar
+from typing import Annotated, TypeAlias
 
 import msgspec
 from msgspec import Meta
@@ -51,8 +51,6 @@ ANSWERS_PER_S = 200
 RESPONDERS = 16  # nodes of a large mesh that answer on average; the chance that none does is 1 in 9 million (guess)
 REMEMBERED = 512  # entries in each cache, which take about 100 KB in all
 
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
 Key32: TypeAlias = Annotated[bytes, Meta(min_length=32, max_length=32)]
 
 
@@ -230,7 +228,7 @@ def _is_loopback(host: str) -> bool:
     return ipaddress.ip_address(host.partition("%")[0]).is_loopback
 
 
-class _LruCache(Generic[K, V]):
+class _LruCache[K: Hashable, V]:
     """Keeps the ``REMEMBERED`` most recently used entries."""
 
     def __init__(self) -> None:

@@ -8,7 +8,6 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from typing import TypeAlias
 
 # A host may have hundreds of container bridges. Addresses beyond this limit are neither searched nor announced.
 INTERFACES_MAX = 32
@@ -40,7 +39,7 @@ class Interface:
         return ipaddress.ip_address(self.bare).is_link_local
 
 
-Interfaces: TypeAlias = Callable[[], Sequence[Interface]]
+type Interfaces = Callable[[], Sequence[Interface]]
 
 
 def system_interfaces() -> list[Interface]:

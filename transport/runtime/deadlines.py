@@ -12,7 +12,7 @@ from contextlib import AbstractAsyncContextManager
 from contextvars import Context
 from heapq import heapify, heappop, heappush
 from math import inf
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 
 from gossamer.transport.base import Env
 from gossamer.transport.tasks import OBSERVER
@@ -29,7 +29,7 @@ class Limit(Protocol):
         """Move the deadline of a block that has not expired. None removes it."""
 
 
-Timeout: TypeAlias = Callable[[float | None], AbstractAsyncContextManager[Limit]]
+type Timeout = Callable[[float | None], AbstractAsyncContextManager[Limit]]
 
 
 def timeout_of(env: Env) -> Timeout:

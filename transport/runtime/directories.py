@@ -7,13 +7,10 @@ from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
 from io import FileIO
 from pathlib import Path
-from typing import TypeVar
 
 from gossamer.transport.runtime.process_forks import hold
 from gossamer.transport.system import files
 from gossamer.transport.system.private_files import make_private_folder
-
-T = TypeVar("T")
 
 NUMBER_BYTES = 7  # any content of a damaged file is then a number that can be raised, and sent
 
@@ -68,5 +65,5 @@ class SystemDirectories:
     def announcing(self, directory: Path, host: object) -> AbstractContextManager[None]:
         return nullcontext()  # its control socket does that
 
-    async def find_host(self, directory: Path, ask_socket: Callable[[Path], Awaitable[T]]) -> T | None:
+    async def find_host[T](self, directory: Path, ask_socket: Callable[[Path], Awaitable[T]]) -> T | None:
         return await ask_socket(directory)

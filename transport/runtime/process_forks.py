@@ -9,18 +9,15 @@ from __future__ import annotations
 
 import asyncio
 import weakref
-from typing import TypeVar
 
 from gossamer.transport.system import at_fork
 from gossamer.transport.system.descriptors import Open, disconnect, unshare_loop
-
-OpenT = TypeVar("OpenT", bound=Open)
 
 _HELD: weakref.WeakKeyDictionary[Open, asyncio.AbstractEventLoop | None] = weakref.WeakKeyDictionary()
 _KEPT: weakref.WeakSet[object] = weakref.WeakSet()
 
 
-def hold(what: OpenT) -> OpenT:
+def hold[OpenT: Open](what: OpenT) -> OpenT:
     """Register a socket or file of a node on the running loop, and return it."""
     _HELD[what] = asyncio._get_running_loop()
     return what

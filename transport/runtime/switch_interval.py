@@ -13,11 +13,8 @@ import gc
 import sys
 import threading
 from collections.abc import Callable
-from typing import TypeVar
 
 from gossamer.transport.system import at_fork
-
-T = TypeVar("T")
 
 SWITCH_S = 0.0005  # the default is 5 ms, and a flush waits for the GIL about 15 times: once after each system call
 YOUNG_MAX = 1000  # the most collections of generation 1 between two full ones, which is about 7 million new objects
@@ -98,7 +95,7 @@ class _InterpreterTuning:
         self._ours = 0.0  # the shortened interval, as Python has rounded it
         self._collections = FullCollections()
 
-    def run(self, work: Callable[[], T]) -> T:
+    def run[T](self, work: Callable[[], T]) -> T:
         """Call ``work`` with these settings."""
         with self._lock:
             if not self._running:

@@ -14,12 +14,10 @@ import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import SimpleNamespace
-from typing import IO, Any, TypeVar
+from typing import IO, Any
 
 from gossamer.transport.spool import COPY_BYTES, Spool, Spools
 from gossamer.transport.system.processes import DETACHED, lower_priority
-
-T = TypeVar("T")
 
 _START = "import sys; sys.path[:] = sys.argv[1:]; from gossamer.transport.runtime.worker_process import serve; serve()"
 
@@ -35,7 +33,7 @@ class WorkerProcess:
         self._has_ended = False
         self.spool: Spools = Spool
 
-    def call(self, function: Callable[..., T], *arguments: Any) -> T:
+    def call[T](self, function: Callable[..., T], *arguments: Any) -> T:
         """Return ``function(*arguments)``. The function must be pure, and importable by its name.
 
         If the process gives no result, the function runs in this one. That covers a program that cannot start another
@@ -48,7 +46,7 @@ class WorkerProcess:
             raise InterruptedError("the node was stopped")
         return function(*arguments)
 
-    def _ask(self, function: Callable[..., T], arguments: tuple[Any, ...]) -> T:
+    def _ask[T](self, function: Callable[..., T], arguments: tuple[Any, ...]) -> T:
         command = [sys.executable, "-c", _START, *map(str, sys.path)]
         pipe = subprocess.PIPE
         with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=subprocess.DEVNULL, **DETACHED) as process:

@@ -15,7 +15,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from types import BuiltinFunctionType
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
@@ -39,7 +39,6 @@ __all__ = [
     "wall_s",
 ]
 
-T = TypeVar("T")
 
 INTERRUPT_POLL_S = 0.2  # on Windows, Ctrl-C interrupts no wait for a lock or a socket
 
@@ -103,7 +102,7 @@ def aside(work: Callable[[], object]) -> Callable[[float], None]:
     return thread.join
 
 
-def result_of(future: Future[T]) -> T:
+def result_of[T](future: Future[T]) -> T:
     """Wait for ``future`` in a way that Ctrl-C interrupts."""
     if _must_poll():
         while not future.done():

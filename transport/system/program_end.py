@@ -19,9 +19,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 POLL_S = 0.1  # Python reports neither the start nor the end of a thread
 GRACE_S = 5.0  # the least time for other threads, after Ctrl-C
@@ -127,7 +125,7 @@ class LastingExecutor(ThreadPoolExecutor):
     def __init__(self) -> None:
         super().__init__(thread_name_prefix=OWN_PREFIX)
 
-    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+    def submit[T](self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         if not _outlives_main.is_set():
             return super().submit(fn, *args, **kwargs)
         result: Future[T] = Future()

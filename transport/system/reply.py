@@ -8,14 +8,11 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from gossamer.transport.system import acquire_interruptibly
 
-T = TypeVar("T")
 
-
-class Reply(Generic[T]):
+class Reply[T]:
     """One thread calls ``record`` and then ``send``. One other thread waits in ``result``."""
 
     __slots__ = ("_errors", "_pending", "_value")

@@ -9,7 +9,7 @@ from copy import copy
 from datetime import datetime
 from functools import partial
 from itertools import islice
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from gossamer.crdt.core.errors import ChangeTooLarge, InvalidValue
 from gossamer.crdt.core.marks import TABLE_MARKS
@@ -48,8 +48,6 @@ from gossamer.crdt.tables.versions import undone
 from gossamer.crdt.tables.writing import RecordWriter, delete_record, write_lacking, write_together
 from gossamer.crdt.tables.zones import check_zones
 from gossamer.crdt.types.map import MapStore
-
-T = TypeVar("T")
 
 
 class View(NamedTuple):
@@ -151,7 +149,7 @@ class Rows:
         # Another write came in between. Conversions may differ now, but the defaults still hold.
         return with_lacking(self._model.shape, self._model.normalised(stored), view.shown)
 
-    def _with_times(self, fields: Mapping[str, Value], write: Callable[..., T], *arguments: Any) -> T:
+    def _with_times[T](self, fields: Mapping[str, Value], write: Callable[..., T], *arguments: Any) -> T:
         """Call ``write``, unless the ``fields`` that it writes, by id, would mix times with and without a zone."""
         if self._is_restoring or not self._model.time_keys or not fields:
             return write(*arguments)
@@ -201,7 +199,7 @@ class Rows:
         changed = {key: new.get(key) for key in self._model.time_keys if old.get(key) != new.get(key)}
         return {id: changed} if changed else {}
 
-    def _of_any_size(self, id: str, write: Callable[[Rows], T]) -> T:
+    def _of_any_size[T](self, id: str, write: Callable[[Rows], T]) -> T:
         """Call ``write`` for one change. If that is too large for a record that is restored, call it for several."""
         try:
             return write(self)

@@ -6,7 +6,7 @@ from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, M
 from contextlib import AbstractContextManager
 from datetime import datetime
 from types import TracebackType
-from typing import Any, Generic, TypeVar, overload
+from typing import Any, overload
 
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.value import Value
@@ -15,7 +15,6 @@ from gossamer.crdt.tables.api.rows import Rows
 from gossamer.crdt.tables.api.unique import Unique, constraints_of
 from gossamer.crdt.tables.authors import is_own_write_since
 from gossamer.crdt.tables.change import FieldChange, PlainChange, RecordChange, field_changes, record_change, time_of
-from gossamer.crdt.tables.change import Record as Record
 from gossamer.crdt.tables.edited_records import EditedRecord, note_stored
 from gossamer.crdt.tables.edits import is_same
 from gossamer.crdt.tables.filling import Filler
@@ -28,11 +27,8 @@ from gossamer.crdt.tables.trash import check_time
 from gossamer.crdt.tables.unfit import query_error
 from gossamer.crdt.tables.versions import reverted_versions, saved_versions
 
-Other = TypeVar("Other")
-T = TypeVar("T")
 
-
-class Table(Mapping[str, Record], Generic[Record]):
+class Table[Record](Mapping[str, Record]):
     """A shared mapping of ids to records, sorted by id. A record is a dataclass, a pydantic model or a msgspec struct.
 
     Reads return copies: change a record with ``save`` or ``edit``, or assign it. Only the fields that differ are
@@ -74,7 +70,7 @@ class Table(Mapping[str, Record], Generic[Record]):
     @overload
     def get(self, id: str, /) -> Record | None: ...
     @overload
-    def get(self, id: str, /, default: Record | Other) -> Record | Other: ...
+    def get[Other](self, id: str, /, default: Record | Other) -> Record | Other: ...
     def get(self, id: str, /, default: Any = None) -> Any:
         """Return the record ``id``, or ``default`` if there is none."""
         plain = self._rows.get(id)
@@ -245,7 +241,7 @@ class Table(Mapping[str, Record], Generic[Record]):
     @overload
     def pop(self, id: str, /) -> Record: ...
     @overload
-    def pop(self, id: str, default: Other, /) -> Record | Other: ...
+    def pop[Other](self, id: str, default: Other, /) -> Record | Other: ...
     def pop(self, id: str, /, *default: Any) -> Any:
         """Delete the record ``id`` and return it. If there is none, return ``default``, or raise ``KeyError``."""
         if default and id not in self:
@@ -304,7 +300,7 @@ class Table(Mapping[str, Record], Generic[Record]):
     def __repr__(self) -> str:
         return f"Table({self._key!r}, {self._model.name})"
 
-    def _read(self, steps: Callable[..., Steps[T]], *arguments: Any) -> T:
+    def _read[T](self, steps: Callable[..., Steps[T]], *arguments: Any) -> T:
         """Run a method of ``_reader``."""
         return self._rows.index().read(self._doc, self._reader, steps, arguments)
 
@@ -332,7 +328,7 @@ class Table(Mapping[str, Record], Generic[Record]):
         return record_change(self._model, PlainChange(id, before, after, self._member(self._doc.actor), local=True))
 
 
-class Edit(AbstractContextManager[Record]):
+class Edit[Record](AbstractContextManager[Record]):
     """The context manager that ``Table.edit`` returns."""
 
     def __init__(self, table: Table[Record], id: str) -> None:

@@ -29,10 +29,10 @@ from gossamer.crdt.typed.fields import pydantic_leaf
 if TYPE_CHECKING:
     from gossamer.crdt.mirror.equal_rows import EqualRows
 
-Unique: TypeAlias = str | Iterable[str | Sequence[str]]  # the argument of ``table()``
+type Unique = str | Iterable[str | Sequence[str]]  # the argument of ``table()``
 Fields: TypeAlias = tuple[str, ...]
-Values: TypeAlias = tuple[Hashable, ...]  # one for each field of a constraint
-Holders: TypeAlias = dict[Values, list[str]]  # the ids of the records that have each
+type Values = tuple[Hashable, ...]  # one for each field of a constraint
+type Holders = dict[Values, list[str]]  # the ids of the records that have each
 
 CONSTRAINTS_MAX = 32  # of one table. Each costs an index
 HOLDERS_MAX = 100  # stored records that a refusal names, and records of the write

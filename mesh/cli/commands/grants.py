@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -9,7 +10,7 @@ import click
 
 from gossamer.mesh.cli.commands.admin import Revoker, administer, force_option, key_option, read_trust, report_absent
 from gossamer.mesh.cli.input.group import Command
-from gossamer.mesh.cli.input.options import F, join_options, node_options
+from gossamer.mesh.cli.input.options import join_options, node_options
 from gossamer.mesh.cli.input.times import now_ms
 from gossamer.mesh.cli.output.printer import Output, complain
 from gossamer.mesh.control.errors import ControlError
@@ -31,7 +32,7 @@ grant = click.Group("grant", help="Give, list and withdraw rights beyond a role.
 grant.command_class = Command
 
 
-def _kind_options(function: F) -> F:
+def _kind_options[F: Callable[..., Any]](function: F) -> F:
     for kind, text in reversed(KINDS.items()):
         function = click.option(f"--{kind}", metavar="PATTERN", multiple=True, help=text)(function)
     return function

@@ -7,15 +7,13 @@ import os
 from collections.abc import Callable
 from functools import partial, wraps
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import click
 
 from gossamer.mesh.base.extensions import MANIFESTS
 from gossamer.mesh.base.manifest import Reach
 from gossamer.mesh.cli.input.group import Command
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 GRACE_S = 10.0  # as ``NodeConfig.grace_s``, which help must not import
 GRACE_VARIABLE = "GOSSAMER_GRACE"
@@ -67,7 +65,7 @@ class ServerOption(click.Option):
         self.servers = servers
 
 
-def _with_configured_node(function: F) -> F:
+def _with_configured_node[F: Callable[..., Any]](function: F) -> F:
     @wraps(function)
     def run(*positional: Any, **options: Any) -> Any:
         ctx = click.get_current_context()
@@ -78,7 +76,7 @@ def _with_configured_node(function: F) -> F:
     return cast("F", run)
 
 
-def node_options(function: F) -> F:
+def node_options[F: Callable[..., Any]](function: F) -> F:
     """Add the options that select a running node and the output format."""
     function = _with_configured_node(function)
     function = click.option("--json", "as_json", is_flag=True, help="Print JSON.")(function)
@@ -93,7 +91,7 @@ def node_options(function: F) -> F:
     )(function)
 
 
-def invite_option(function: F) -> F:
+def invite_option[F: Callable[..., Any]](function: F) -> F:
     return click.option(
         "--invite",
         metavar="TEXT|FILE",
@@ -103,7 +101,7 @@ def invite_option(function: F) -> F:
     )(function)
 
 
-def log_format_option(function: F) -> F:
+def log_format_option[F: Callable[..., Any]](function: F) -> F:
     return click.option(
         "--log-format",
         type=click.Choice(("text", "json"), case_sensitive=False),
@@ -113,11 +111,11 @@ def log_format_option(function: F) -> F:
     )(function)
 
 
-def space_option(function: F) -> F:
+def space_option[F: Callable[..., Any]](function: F) -> F:
     return click.option("--space", default="main", show_default=True, help="Name of the space.")(function)
 
 
-def write_options(function: F) -> F:
+def write_options[F: Callable[..., Any]](function: F) -> F:
     """Add the options of a write: the node, the space, and the confirmation to wait for."""
     function = click.option(
         "--timeout", type=click.FloatRange(min=0.001, max=86_400), default=10.0, show_default=True,

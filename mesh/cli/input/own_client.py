@@ -85,7 +85,7 @@ class Remote(NamedTuple):
     """
 
     answers: Mapping[str, Callable[[Client, dict[str, Any]], Awaitable[Any]]] = {}
-    streams: Mapping[str, Callable[[Client, dict[str, Any]], AsyncGenerator[Any, None]]] = {}
+    streams: Mapping[str, Callable[[Client, dict[str, Any]], AsyncGenerator[Any]]] = {}
 
 
 def _remotes() -> Iterator[Remote]:
@@ -100,7 +100,7 @@ async def answer_through(client: Client, do: str, fields: dict[str, Any]) -> Any
     return await client._connection().ask(NamedRequest(fields, do=do))
 
 
-async def items_through(client: Client, do: str, fields: dict[str, Any]) -> AsyncGenerator[Any, None]:
+async def items_through(client: Client, do: str, fields: dict[str, Any]) -> AsyncGenerator[Any]:
     """The items of the stream ``do``."""
     stream = next((remote.streams[do] for remote in _remotes() if do in remote.streams), None)
     items = client._connection().stream(NamedRequest(fields, do=do)) if stream is None else stream(client, fields)

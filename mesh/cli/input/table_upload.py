@@ -10,7 +10,7 @@ from contextlib import closing, contextmanager
 from itertools import chain
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import IO, Any, Literal, TypeAlias
+from typing import IO, Any, Literal
 
 import click
 from msgspec.msgpack import Encoder
@@ -26,7 +26,7 @@ from gossamer.mesh.control.errors import ConnectionLost, ControlError
 from gossamer.mesh.control.machine.connection import Client
 from gossamer.mesh.control.session import PART_BYTES
 
-Mode: TypeAlias = Literal["add", "update", "missing"]
+type Mode = Literal["add", "update", "missing"]
 
 REQUESTS: dict[Mode, str] = {"add": "table-import", "update": "table-update", "missing": "table-import-missing"}
 DUPLICATE_REMEDY = "change the value, or allow duplicates with --no-unique"

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from contextvars import Context
 from datetime import UTC, datetime
-from typing import Any, TextIO, TypeAlias
+from typing import Any, TextIO
 
 from gossamer.mesh.base.loggers import FIELDS
 from gossamer.mesh.messaging.content.received import at_work, handling
@@ -32,7 +32,7 @@ BEGUN_MAX = 200  # unterminated lines; beyond this, the oldest is written as it 
 DEPTH_MAX = 30  # nesting depth of data that needs conversion to JSON; deeper parts are left out
 USUAL = frozenset({*vars(logging.makeLogRecord({})), "message", "asctime", "color_message", FIELDS})
 
-Printer: TypeAlias = "asyncio.Task[Any] | threading.Thread"
+type Printer = asyncio.Task[Any] | threading.Thread
 
 _encode = json.JSONEncoder(default=str, ensure_ascii=False, allow_nan=False).encode
 

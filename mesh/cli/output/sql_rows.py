@@ -7,12 +7,12 @@ import csv
 import io
 import sys
 from collections.abc import Iterator, Sequence
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal
 
 from gossamer.mesh.base.escaping import escape, escape_lines
 from gossamer.mesh.cli.output.values import show, to_json
 
-Rows: TypeAlias = Sequence[Sequence[Any]]
+type Rows = Sequence[Sequence[Any]]
 
 PADDED_MAX = 60  # a wider value shifts the rest of its own row, and does not widen all others
 

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, ClassVar, TextIO
 import click
 
 from gossamer.mesh.base.extensions import entry_points, load
-from gossamer.mesh.cli.input.options import F
 
 if TYPE_CHECKING:
     from contextlib import AsyncExitStack
@@ -64,7 +63,7 @@ def installed_plugins() -> list[type[Plugin]]:
     return [load(extension, target) for extension, target in entry_points("up").items()]
 
 
-def options_of(plugins: Iterable[type[Plugin]]) -> Callable[[F], F]:
+def options_of[F: Callable[..., Any]](plugins: Iterable[type[Plugin]]) -> Callable[[F], F]:
     return with_options([option for plugin in plugins for option in plugin.options])
 
 
@@ -79,7 +78,7 @@ def sections_of(plugins: Iterable[type[Plugin]]) -> Iterator[Section]:
             yield plugin.section, [option.opts[0] for option in command.params]
 
 
-def with_options(options: Sequence[Callable[[Any], Any]]) -> Callable[[F], F]:
+def with_options[F: Callable[..., Any]](options: Sequence[Callable[[Any], Any]]) -> Callable[[F], F]:
     """Combine several click options into one decorator."""
 
     def add(function: F) -> F:

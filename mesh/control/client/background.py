@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable, Coroutine
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from gossamer.mesh.base.simulated_process import SIMULATED
 from gossamer.mesh.control.caller_thread import Call, run_call
@@ -13,15 +13,13 @@ from gossamer.transport.runtime.process_forks import keep
 from gossamer.transport.system import at_fork
 from gossamer.transport.system_env import BorrowedLoop, LoopThread
 
-T = TypeVar("T")
-
 # A takeover imports the node at a moment that the program cannot know. A process that is forked in the middle of an
 # import can never finish or repeat it, so forks wait for this lock.
 IMPORTING = threading.RLock()
 at_fork(IMPORTING.release, before=IMPORTING.acquire, in_parent=IMPORTING.release)
 
 
-class PerProcess(Generic[T]):
+class PerProcess[T]:
     """Has one result of ``create`` for each process: for this one, for each fork, and for each simulated one."""
 
     def __init__(self, create: Callable[[], T]) -> None:
@@ -83,13 +81,13 @@ class Background(BorrowedLoop):
     def is_here(self) -> bool:
         return (thread := _SHARED.get().thread) is not None and thread.is_here()
 
-    def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    def run[T](self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         if (thread := _SHARED.get().get()) is not self._started_on:
             thread.run(self._start)
             self._started_on = thread
         return thread.run(work)
 
-    def run_from_caller(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    def run_from_caller[T](self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         thread = _SHARED.get().thread
         # The work would take a loop of the caller, as in a notebook, for its own.
         if thread is not None and thread is self._started_on and asyncio._get_running_loop() is None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any
 
 from gossamer.crdt.core.value import check_key
-from gossamer.crdt.tables.change import Record
 from gossamer.crdt.tables.edited_records import note_stored
 from gossamer.crdt.tables.versions import saved_versions
 from gossamer.mesh.control.client.blocks import Block
@@ -29,14 +28,14 @@ class ClientBatch:
         self._memory = memory
         self._block = block
 
-    def put(self, table: ClientTable[Record], id: str, record: Record) -> None:
+    def put[Record](self, table: ClientTable[Record], id: str, record: Record) -> None:
         """Store ``record`` under ``id``."""
         table = self._usable(table)
         plain = table._model.checked_as(id, record)
         self._block.note(TableWrite(table, BatchPut(0, id, plain)))
         note_stored(table, {id: record}, {id: plain})
 
-    def save(self, table: ClientTable[Record], id: str, record: Record, *, base: Record) -> None:
+    def save[Record](self, table: ClientTable[Record], id: str, record: Record, *, base: Record) -> None:
         """Write what differs between ``base`` and ``record``. See ``Table.save``."""
         table = self._usable(table)
         old, new = saved_versions(table._model, id, base, record)
@@ -51,7 +50,7 @@ class ClientBatch:
     def __repr__(self) -> str:
         return f"<ClientBatch of {len(self._block.transaction.steps) + len(self._block.noted)} writes>"
 
-    def _usable(self, given: ClientTable[Record]) -> ClientTable[Record]:
+    def _usable[Record](self, given: ClientTable[Record]) -> ClientTable[Record]:
         """Return the table behind ``given``, if this batch can take a write to it."""
         table = live_object(given)
         if not isinstance(table, ClientTable):

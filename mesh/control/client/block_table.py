@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from gossamer.crdt.core.value import Value
-from gossamer.crdt.tables.change import PlainChange, Record, RecordChange, record_change
+from gossamer.crdt.tables.change import PlainChange, RecordChange, record_change
 from gossamer.crdt.tables.flat import are_rows
 from gossamer.crdt.tables.item_marks import lists_in
 from gossamer.crdt.tables.listing import pack_record, unpack_record
@@ -34,13 +34,12 @@ if TYPE_CHECKING:
     from gossamer.mesh.control.client.table import ClientTable
     from gossamer.mesh.state.disk.mirror_reader import MirrorReader
 
-T = TypeVar("T")
 
 READ_AT_ONCE_MAX = 64  # records that a write looks up in the directory. For more, one request is faster
 _STARTS_IN_CALLER = ("put", "add", "update", "delete", "save", "revert", "_pop", "_read_for_edit")
 
 
-class BlockTable(TableReads[Record]):
+class BlockTable[Record](TableReads[Record]):
     """A base class of ``ClientTable``. The methods whose names end in ``in_block`` do nothing outside of one."""
 
     @property
@@ -67,7 +66,7 @@ class BlockTable(TableReads[Record]):
         await prepare_read(self._memory, self._space)
         return await super()._share_if_possible()
 
-    async def _query_member(self, method: Callable[..., Steps[T]], arguments: Sequence[Any]) -> T:
+    async def _query_member[T](self, method: Callable[..., Steps[T]], arguments: Sequence[Any]) -> T:
         await prepare_read(self._memory, self._space)
         result = await super()._query_member(method, arguments)
         await confirm_read(self._memory, self._space)

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from itertools import chain
-from typing import Any, Generic, TypeVar, overload
+from typing import Any, overload
 
-from gossamer.crdt.tables.change import Record
 from gossamer.crdt.tables.listing import Listing
 from gossamer.crdt.tables.query import ALL
 from gossamer.crdt.tables.searches import NotCurrent, Steps
@@ -14,13 +13,10 @@ from gossamer.mesh.control.client.table_memory import LaterIds
 from gossamer.mesh.core.blocking import Blocking
 from gossamer.transport.errors import Misuse
 
-T = TypeVar("T")
-Other = TypeVar("Other")
-
 FIRST_IDS = 64  # a loop that ends within these reads no further ones
 
 
-class BlockingReads(Blocking, Generic[Record]):
+class BlockingReads[Record](Blocking):
     """Its methods mean what they do in a ``Table``."""
 
     __slots__ = ()
@@ -35,7 +31,7 @@ class BlockingReads(Blocking, Generic[Record]):
     @overload
     def get(self, id: str, /) -> Record | None: ...
     @overload
-    def get(self, id: str, /, default: Record | Other) -> Record | Other: ...
+    def get[Other](self, id: str, /, default: Record | Other) -> Record | Other: ...
     def get(self, id: str, /, default: Any = None) -> Any:
         packed = self._packed(id)
         return default if packed is None else self._live._reader.unpacked(id, packed)
@@ -113,7 +109,7 @@ class BlockingReads(Blocking, Generic[Record]):
             pass
         return self._call(table._packed, id)  # type: ignore[no-any-return]
 
-    def _query(self, method: Callable[..., Steps[T]], *arguments: Any, is_short: bool = False) -> T:
+    def _query[T](self, method: Callable[..., Steps[T]], *arguments: Any, is_short: bool = False) -> T:
         """A long query runs in the caller's thread too, where it holds up no other caller."""
         table = self._live
         try:

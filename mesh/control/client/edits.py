@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from typing import TYPE_CHECKING, Any, Generic
+from typing import TYPE_CHECKING, Any
 
 from gossamer.crdt.core.value import Value
-from gossamer.crdt.tables.change import Record
 from gossamer.crdt.tables.edited_records import EditedRecord
 from gossamer.crdt.tables.edits import kept_items
 from gossamer.crdt.tables.model import Sources
@@ -23,7 +22,7 @@ if TYPE_CHECKING:
 
 
 @asynccontextmanager
-async def edit(table: ClientTable[Record], id: str) -> AsyncIterator[Record]:
+async def edit[Record](table: ClientTable[Record], id: str) -> AsyncIterator[Record]:
     block = _block_for(table, id)
     async with block.running():
         copy = _Copy(table, id, await table._read_for_edit(block, id))
@@ -34,7 +33,7 @@ async def edit(table: ClientTable[Record], id: str) -> AsyncIterator[Record]:
 
 
 @contextmanager
-def blocking_edit(table: ClientTable[Record], id: str, do: Callable[..., Any]) -> Iterator[Record]:
+def blocking_edit[Record](table: ClientTable[Record], id: str, do: Callable[..., Any]) -> Iterator[Record]:
     """The model's validators run in the caller's thread."""
     block = _block_for(table, id)
     with block.blocking(do):
@@ -60,7 +59,7 @@ def _block_for(table: ClientTable[Any], id: object) -> Block:
     return Block(table._connection, table._memory, table._space)
 
 
-class _Copy(Generic[Record]):
+class _Copy[Record]:
     """The ``record`` that the program changes. ``found`` is the answer of ``GetRecord``. Raises ``KeyError``."""
 
     def __init__(self, table: ClientTable[Record], id: str, found: list[Value]) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 
@@ -22,7 +22,7 @@ from gossamer.transport.tasks import start_later
 
 RENEW_S = 1.0  # between two renewals of a lease
 
-LatestWrite: TypeAlias = Callable[[], tuple[str, int] | None]
+type LatestWrite = Callable[[], tuple[str, int] | None]
 
 
 def held_turn(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import aclosing
-from typing import Any, TypeVar
+from typing import Any
 
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.value import Value
@@ -19,8 +19,6 @@ from gossamer.mesh.control.client.connection import Connection
 from gossamer.mesh.control.requests.table_read_requests import GetRecords, Scan, Select
 from gossamer.mesh.control.requests.table_requests import Target
 
-T = TypeVar("T")
-
 
 class MemberReads:
     """Reads one table. Raises the errors of ``Connection.ask``."""
@@ -30,7 +28,7 @@ class MemberReads:
         self._target = target
         self._model = model
 
-    async def run(self, steps: Steps[T]) -> T:
+    async def run[T](self, steps: Steps[T]) -> T:
         answer: Any = None
         while True:
             try:

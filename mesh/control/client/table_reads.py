@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, overload
+from typing import TYPE_CHECKING, Any, NoReturn, overload
 
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.marks import is_reserved
@@ -13,7 +13,6 @@ from gossamer.crdt.core.value import check_key
 from gossamer.crdt.tables.api.rows import View
 from gossamer.crdt.tables.api.unique import Unique, constraints_of
 from gossamer.crdt.tables.audit import Audit
-from gossamer.crdt.tables.change import Record
 from gossamer.crdt.tables.listing import pack_record
 from gossamer.crdt.tables.model import model_of
 from gossamer.crdt.tables.outline import outline_of
@@ -31,9 +30,6 @@ if TYPE_CHECKING:
     from gossamer.crdt.mirror.mirror_database import Connection as SqliteConnection
     from gossamer.mesh.state.disk.mirror_reader import MirrorReader
 
-T = TypeVar("T")
-Other = TypeVar("Other")
-
 
 def may_be_id(id: object) -> bool:
     """Whether a record can have this id. As on a node, any other is absent, and no error."""
@@ -48,7 +44,7 @@ def _needs_await(operation: str, instead: str) -> TypeError:
     return TypeError(f"with asyncio, a client's table has no {operation}, which cannot be awaited: use `{instead}`")
 
 
-class TableReads(Generic[Record]):
+class TableReads[Record]:
     """The base class of ``ClientTable``. The methods whose names end in ``at_once`` are for any thread."""
 
     def __init__(
@@ -88,7 +84,7 @@ class TableReads(Generic[Record]):
     @overload
     async def get(self, id: str, /) -> Record | None: ...
     @overload
-    async def get(self, id: str, /, default: Record | Other) -> Record | Other: ...
+    async def get[Other](self, id: str, /, default: Record | Other) -> Record | Other: ...
     async def get(self, id: str, /, default: Any = None) -> Any:
         """Return the record ``id``, or ``default`` if there is none."""
         packed = await self._packed(id)
@@ -180,7 +176,7 @@ class TableReads(Generic[Record]):
         found = await self._read(partial(GetRecord, id=id))
         return pack_record(found[0]) if found else None
 
-    async def _query(self, method: Callable[..., Steps[T]], *arguments: Any) -> T:
+    async def _query[T](self, method: Callable[..., Steps[T]], *arguments: Any) -> T:
         """Run a method of ``_reader``."""
         await self._memory.direct.give_way()
         with suppress(NotCurrent):
@@ -202,7 +198,7 @@ class TableReads(Generic[Record]):
 
         return self._mirror().read(get, is_short=True)
 
-    def _query_at_once(self, method: Callable[..., Steps[T]], arguments: Sequence[Any], is_short: bool = False) -> T:
+    def _query_at_once[T](self, method: Callable[..., Steps[T]], arguments: Sequence[Any], is_short: bool = False) -> T:
         """Raises ``NotCurrent``."""
         written = self._written()
 
@@ -235,7 +231,7 @@ class TableReads(Generic[Record]):
 
     # -- from the member -----------------------------------------------------------------------------------------------
 
-    async def _query_member(self, method: Callable[..., Steps[T]], arguments: Sequence[Any]) -> T:
+    async def _query_member[T](self, method: Callable[..., Steps[T]], arguments: Sequence[Any]) -> T:
         await to_loop()
         member = MemberReads(self._connection(), self._target, self._outlined)
         with self._memory.handling_refusals(self._space):

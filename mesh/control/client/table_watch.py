@@ -6,9 +6,9 @@ import asyncio
 import weakref
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
-from typing import Any, Generic, Self
+from typing import Any, Self
 
-from gossamer.crdt.tables.change import PlainChange, Record, RecordChange
+from gossamer.crdt.tables.change import PlainChange, RecordChange
 from gossamer.crdt.tables.reading import ABSENT
 from gossamer.mesh.base.errors import AnswerLost
 from gossamer.mesh.control.client.connection import Connection, member_of
@@ -17,7 +17,7 @@ from gossamer.mesh.control.session import Channel, Lost
 from gossamer.transport.tasks import resolve_if_pending, start_later
 
 
-class ClientTableWatch(AsyncIterator[RecordChange[Record]], Generic[Record]):
+class ClientTableWatch[Record](AsyncIterator[RecordChange[Record]]):
     """An async iterator of the changes in a table, like a ``TableWatch``. ``local`` refers to the client's member.
 
     It ends when it is closed, or with its client. It raises ``AnswerLost`` when its member stops or fails, since it

@@ -23,7 +23,7 @@ class AsyncClient:
             channel = await session.request(do, fields)
             return await channel.answer()
 
-    async def stream(self, do: str, /, **fields: Any) -> AsyncGenerator[Any, None]:
+    async def stream(self, do: str, /, **fields: Any) -> AsyncGenerator[Any]:
         """The items of a stream. Raises ``ControlError``."""
         with closing(_LoopSession(self._data, timeout=0)) as session:
             async for item in await session.request(do, fields):

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Self, TypeVar, cast
+from typing import Any, Self, cast
 
 from gossamer.mesh.base.own_mesh import pytest_run
 from gossamer.mesh.control.errors import ConnectionLost, ControlError, NoNode, OutdatedNode, Refused, Unanswered
@@ -38,8 +38,6 @@ FINITE_STREAMS = ("sql", "table-export", "export")
 SPOOL_MEMORY_BYTES = 16 << 20  # a longer stream waits in a temporary file
 
 END = object()  # marks the end of a stream
-
-T = TypeVar("T")
 
 
 class Client:
@@ -153,7 +151,7 @@ class HostClient(Client):
         # The connection is lost here only before the request was sent.
         return self._until_hosted(partial(super()._send, do, fields, timeout), ConnectionLost, TAKEOVER_S)
 
-    def _until_hosted(self, connect: Callable[[], T], absence: type[ControlError], gap_s: float) -> T:
+    def _until_hosted[T](self, connect: Callable[[], T], absence: type[ControlError], gap_s: float) -> T:
         """Retry while a host starts or stops, and for ``gap_s`` although no process is the host."""
         began = time.monotonic()
         start_deadline = began + START_WAIT_S

@@ -18,7 +18,7 @@ class Check(ControlStream, frozen=True, tag="check"):
 
     accept: bool = False
 
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         for found in await ScrubExtension.of(node).check(accepts=self.accept):
             yield found._asdict()
 
@@ -28,7 +28,7 @@ class Compact(ControlStream, frozen=True, tag="compact"):
 
     is_all: bool = False
 
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         extension = CompactionExtension.of(node)
         result = await (extension.compact_all() if self.is_all else extension.compact())
         yield msgspec.to_builtins(result)

@@ -183,7 +183,7 @@ class ReportDeclared(ControlQuery, frozen=True, tag="declared-report"):
         return findings
 
 
-async def _findings(space: Space) -> AsyncGenerator[dict[str, Any], None]:
+async def _findings(space: Space) -> AsyncGenerator[dict[str, Any]]:
     try:
         for finding in await space._indexes.sql.read(findings_in):
             yield finding

@@ -11,7 +11,7 @@ import dataclasses
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing, asynccontextmanager
 from functools import partial
-from typing import Any, Protocol, TypeAlias, TypeVar
+from typing import Any, Protocol, TypeAlias
 
 from gossamer.crdt import Document
 from gossamer.crdt.export.capture import Capture
@@ -41,8 +41,7 @@ from gossamer.transport.base import Thread
 from gossamer.transport.offload import offloaded
 from gossamer.transport.spool import Bytes
 
-T = TypeVar("T")
-Answers: TypeAlias = AsyncGenerator[dict[str, Any], None]
+Answers: TypeAlias = AsyncGenerator[dict[str, Any]]
 
 EXPORT_BYTES_MAX = 4 << 30  # as for a snapshot
 LOSSES_SHOWN = 20
@@ -58,7 +57,7 @@ class ExportSpace(SpaceQuery, ControlStream, frozen=True, tag="export"):
 
     progress: bool = False
 
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         context = Process.of(node).context
         # A mistyped name must not give an empty backup.
         if not node._has_space(self.space):
@@ -216,7 +215,7 @@ async def _spooled(context: Context, parts: AsyncIterator[bytes]) -> Bytes:
     return await _off_loop(context, spool.finish)
 
 
-async def _off_loop(context: Context, work: Callable[[], T]) -> T:
+async def _off_loop[T](context: Context, work: Callable[[], T]) -> T:
     """Run ``work`` on a thread. Wait for it even after a cancel, since it may be reading a frozen copy."""
     return await offloaded(context._env, work, Thread.LONG, to_end=True)
 

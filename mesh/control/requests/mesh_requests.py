@@ -55,7 +55,7 @@ def from_plain(value: Any, kind: Any) -> Any:
 class WatchMesh(ControlQuery, ControlStream, frozen=True, tag="watch-mesh"):
     """All members and agents, and then what changes: a stream of ``Changes``."""
 
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         extension = clients_of(node)
         context = extension.context
         changed = asyncio.Event()

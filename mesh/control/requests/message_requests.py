@@ -80,7 +80,7 @@ class Subscribe(ControlStream, frozen=True, tag="subscribe"):
 
     pattern: Name
 
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         reported = 0
         guard = Process.of(node).context.rights.guard
         async with node.subscribe(self.pattern) as messages:
@@ -100,7 +100,7 @@ class Subscribe(ControlStream, frozen=True, tag="subscribe"):
 class Tap(ControlStream, frozen=True, tag="tap"):
     """The messages that this node's handlers receive from now on. ``{"dropped": n}`` counts those not shown."""
 
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         waiting = asyncio.Queue[Message[bytes]](TAPPED_MAX)
         dropped = 0
 

@@ -37,7 +37,7 @@ class Pair(ControlStream, frozen=True, tag="pair"):
 
     invite: str | None = None
 
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         pairing = Pairing.of(node)
         code, events = pairing.begin(self.invite)
         try:

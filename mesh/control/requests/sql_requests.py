@@ -172,7 +172,7 @@ class Sql(SqlQuery, ControlStream, frozen=True, tag="sql"):
     def delays_takeover(self) -> bool:  # type: ignore[override]
         return not self.is_repeat
 
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         yield None  # so the client can tell a member that ended during a long wait from one that did not take it
         _, head, parts = await self.run(node, self.tables, self.after, self.overlays)
         yield head
@@ -191,7 +191,7 @@ class CopyTables(SpaceQuery, ControlStream, frozen=True, tag="sql-copy"):
     tables: tuple[GivenTable, ...] = ()
     after: tuple[str, int] | None = None
 
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         if not self.tables and not await has_space(node, self.space):
             raise InvalidValue(f"this node has no space {self.space!r}")
         models = {table.key: _model_of(self.space, table) for table in self.tables}

@@ -120,7 +120,7 @@ class Watch(SpaceQuery, ControlStream, frozen=True, tag="watch"):
 
     key: Key | None = None
 
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         async with node._borrow(self.space) as space:
             async for event in space.watch(self.key):
                 yield {

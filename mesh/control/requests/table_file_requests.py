@@ -11,7 +11,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, I
 from contextlib import nullcontext
 from functools import partial
 from itertools import islice
-from typing import Any, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar
 
 import msgspec
 
@@ -53,8 +53,6 @@ from gossamer.transport.offload import offloaded
 from gossamer.transport.spool import Bytes, Spool
 from gossamer.transport.system.mapped_pages import drop_pages
 
-T = TypeVar("T")
-
 SPOOL_BYTES_MAX = 1 << 30  # size of compressed records; a node without a disk keeps them in memory
 LENGTH_BYTES = 4  # before each part in the spool
 BATCH_RECORDS_MAX = 256  # guess: even if a batch is suddenly ten times as slow as the last, it takes under 0.1 s
@@ -93,7 +91,7 @@ class ExportTable(SpaceQuery, ControlStream, frozen=True, tag="table-export"):
     list_fields: bool = False  # the caller has no model
     item_defaults: tuple[ItemDefault, ...] = ()  # of the model that will read the records
 
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         context = Process.of(node).context
         if not node._has_space(self.space):
             raise NotSo(f"this node has no space {self.space!r}")
@@ -151,7 +149,7 @@ class LookUpRecords(ControlStream, frozen=True, tag="table-look-up"):
     ids: list[str]
     space: Name = "main"
 
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         if not node._has_space(self.space):
             return
         context = Process.of(node).context
@@ -185,7 +183,7 @@ class ImportTable(ControlExchange, frozen=True, tag="table-import"):
     timeout: Seconds = 10.0
     unique: tuple[Fields, ...] | None = None
 
-    async def answers(self, node: CoreNode, items: AsyncIterator[Any]) -> AsyncGenerator[Any, None]:
+    async def answers(self, node: CoreNode, items: AsyncIterator[Any]) -> AsyncGenerator[Any]:
         imports = Imports.of(node)
         context = imports.context
         node._protect(self.space)
@@ -466,7 +464,7 @@ async def _packed_records(
     yield part
 
 
-async def _in_turns(items: Iterable[T], context: Context) -> AsyncIterator[list[T]]:
+async def _in_turns[T](items: Iterable[T], context: Context) -> AsyncIterator[list[T]]:
     """Yield ``items`` in batches, and let the event loop run whenever the caller has used up a time slice."""
     batches = _Batches(items, context)
     while not batches.is_done:
@@ -475,7 +473,7 @@ async def _in_turns(items: Iterable[T], context: Context) -> AsyncIterator[list[
         await asyncio.sleep(0)
 
 
-class _Batches(Generic[T]):
+class _Batches[T]:
     """Sizes batches adaptively, from one item up, since the cost of a record differs a hundredfold between tables."""
 
     def __init__(self, items: Iterable[T], context: Context) -> None:

@@ -198,7 +198,7 @@ class Scan(SearchRequest, ControlStream, frozen=True, tag="table-scan"):
 
     is_new = True
 
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         from gossamer.crdt.mirror import statement_run
 
         async with self.table.opened(node) as space:
@@ -252,7 +252,7 @@ class WatchTable(TableRead, ControlStream, frozen=True, tag="table-watch"):
 
     repeatable = False  # it would miss the changes in between
 
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         async with self.table.opened(node) as space:
             rows = self.table.rows(space._doc)
             async with aclosing(space._watch_table(rows.key, change_value)) as changes:
@@ -266,7 +266,7 @@ class FindLacking(TableRead, ControlStream, frozen=True, tag="table-lacking"):
 
     field: Key
 
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         if self.table.after is None and not await has_space(node, self.table.space):
             return
         async with self.table.opened(node) as space:
@@ -279,7 +279,7 @@ class FindLacking(TableRead, ControlStream, frozen=True, tag="table-lacking"):
 class ListTrash(TableRead, ControlStream, frozen=True, tag="trash-list"):
     """A stream of who deleted the records in the trash: a name and a time in ms, for some ids at a time."""
 
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         if self.table.after is None and not await has_space(node, self.table.space):
             return
         async with self.table.opened(node) as space:

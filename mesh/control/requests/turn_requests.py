@@ -120,7 +120,7 @@ class HoldTurn(_TurnRequest, ControlStream, frozen=True, tag="turn-hold"):
 
     wait_s: Seconds
 
-    async def items_in_session(self, node: CoreNode, since_upload_s: Callable[[], float]) -> AsyncGenerator[Any, None]:
+    async def items_in_session(self, node: CoreNode, since_upload_s: Callable[[], float]) -> AsyncGenerator[Any]:
         node._protect(self.space)
         if self.after is not None or await has_space(node, self.space):
             async with opened(node, self.space, self.after):

@@ -82,7 +82,7 @@ class ListDuplicates(TableRead, ControlStream, frozen=True, tag="table-duplicate
 
     is_new = True
 
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         yield None  # also if it begins again at another member
         if self.table.after is None and not await has_space(node, self.table.space):
             return
@@ -99,7 +99,7 @@ class ListDeclaredDuplicates(SpaceQuery, ControlStream, frozen=True, tag="declar
 
     after: tuple[str, int] | None = None
 
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         yield None
         if self.after is None and not await has_space(node, self.space):
             return

@@ -5,15 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from functools import cache
 from importlib import import_module
-from typing import Any, Literal, TypeVar, get_args, get_origin
+from typing import Any, Literal, get_args, get_origin
 
 import msgspec
 
 from gossamer.mesh.base.version import own_version
 from gossamer.mesh.control.session import unpack
 from gossamer.mesh.core.control_request import ControlRequest, NoSuchRequest
-
-S = TypeVar("S", bound=msgspec.Struct)
 
 CORE = (
     "gossamer.mesh.control.requests.node_requests",
@@ -76,7 +74,7 @@ def decode(raw: bytes, modules: tuple[str, ...]) -> ControlRequest:
         raise
 
 
-def decode_as(raw: bytes, kind: type[S]) -> S:
+def decode_as[S: msgspec.Struct](raw: bytes, kind: type[S]) -> S:
     """Decode a request whose class is known. Raises ``ValueError``."""
     try:
         return msgspec.msgpack.decode(raw, type=kind)

@@ -67,7 +67,7 @@ class Process(Extension):
 class Leave(ControlStream, frozen=True, tag="leave"):
     """Leave the mesh, then end the process. Its items are heartbeats; the connection ends when the node has stopped."""
 
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         Process.of(node).leave()
         while True:
             yield True

@@ -6,12 +6,9 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import TypeVar
 
 from gossamer.mesh.control.turns.turn_lock import TurnClaim, TurnLock, busy_error, pinned
 from gossamer.transport.base import Env
-
-T = TypeVar("T")
 
 LEASE_BYTES = 16
 IMPORT_WAIT_S = 600.0  # an import that gives up may be half done, so it outwaits any transaction that makes progress
@@ -90,7 +87,7 @@ class SpaceTurn:
             raise
         return claim
 
-    async def _within(self, timeout_s: float, wait: Awaitable[T]) -> T:
+    async def _within[T](self, timeout_s: float, wait: Awaitable[T]) -> T:
         try:
             async with asyncio.timeout(timeout_s):
                 return await wait

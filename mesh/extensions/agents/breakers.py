@@ -13,11 +13,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Hashable, Iterator
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from gossamer.transport.bounded_dict import BoundedDict
-
-K = TypeVar("K", bound=Hashable)
 
 FAILURES_MIN = 3  # consecutive failures before a provider is paused
 DOUBLINGS_MAX = 5  # so a broken provider gets one piece of work in 33, if the others are fast enough
@@ -46,7 +43,7 @@ class _Streak:
         self.successes = 0
 
 
-class Breakers(Generic[K]):
+class Breakers[K: Hashable]:
     """One breaker for each kind of ``work`` and provider. A pause of N successes lasts at most N times ``unit_s``."""
 
     def __init__(self, unit_s: float) -> None:

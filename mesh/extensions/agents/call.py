@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from gossamer.mesh.trust.principal import Principal
 from gossamer.transport.identity import NodeId
@@ -60,4 +60,4 @@ class Answered(NamedTuple):
     error: BaseException | None
 
 
-Observers: TypeAlias = list[Callable[[Answered], None]]
+type Observers = list[Callable[[Answered], None]]

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from heapq import nlargest
 from itertools import count
 from math import inf
-from typing import Any, Generic, Protocol
+from typing import Any, Protocol
 
 import msgspec
 
@@ -27,7 +27,6 @@ from gossamer.mesh.base.errors import (
     UnknownMember,
 )
 from gossamer.mesh.base.retry_hints import is_fatal, rate_limit_s
-from gossamer.mesh.base.type_variables import Result
 from gossamer.mesh.core.extension import CATCH_UP_S, JOIN_S, Context
 from gossamer.mesh.extensions.agents.breakers import Breakers
 from gossamer.mesh.extensions.agents.conversation import Conversation
@@ -620,7 +619,7 @@ class Caller:
         return int(self._clock() * SECOND)
 
 
-class Answers(Generic[Result]):
+class Answers[Result = Any]:
     """The items of a streamed call: ``async for item in node.call(…, stream=True)``.
 
     The call moves to another provider only before the first item. A cancelled read, for example after a timeout, loses
@@ -634,7 +633,7 @@ class Answers(Generic[Result]):
         self._timeout = timeout
         self._caller, self._selector, self._arguments = caller, selector, arguments
         self._tries: _Attempts | None = None  # from the first read on
-        self._items: AsyncGenerator[Any, None] | None = None  # of the current provider
+        self._items: AsyncGenerator[Any] | None = None  # of the current provider
         self._answer: Answer | None = None  # its first item, which confirms that it accepted the call
         self._transfer: Transfer | None = None
         self._is_over = False

@@ -58,7 +58,7 @@ class RemoteAgents:
 class RemoteAnswers(Answers):
     """The items of a streamed call, relayed by a member. It is the client's counterpart of ``Answers``."""
 
-    def __init__(self, items: AsyncGenerator[Any, None]) -> None:
+    def __init__(self, items: AsyncGenerator[Any]) -> None:
         self._items = None
         self._source = items
         self._pending: asyncio.Future[Any] | None = None  # it outlives a read that is cancelled
@@ -116,7 +116,7 @@ async def _call(
 async def _stream(
     connect: Callable[[], Connection], capability: str, arguments: Any, selected: dict[str, Any],
     conversation: Conversation | None, returns: Any,
-) -> AsyncGenerator[Any, None]:  # fmt: skip
+) -> AsyncGenerator[Any]:  # fmt: skip
     """See ``Node.call``. Raises ``AnswerLost`` if the member fails."""
     connection = connect()
     within_limit(arguments, "the arguments")

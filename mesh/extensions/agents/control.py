@@ -59,7 +59,7 @@ class Agents(ControlQuery, frozen=True, tag="agents"):
 class WatchAgents(ControlQuery, ControlStream, frozen=True, tag="watch-agents"):
     """A stream with one item at once, and another whenever the answer to ``Agents`` may have changed."""
 
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         async with aclosing(AgentsExtension.of(node).host.directory.changes()) as changes:
             async for _ in changes:
                 yield True
@@ -168,7 +168,7 @@ class Call(Wanted, frozen=True, tag="call"):
 class CallStream(Wanted, ControlStream, frozen=True, tag="call-stream"):
     """Call a streaming capability. In the form "turn" each item is in a list, and None with the outcome follows."""
 
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         conversation = self.turn.conversation() if self.turn else None
         answers = self.call(node, conversation=conversation, stream=True)
         with self.span(node):

@@ -195,7 +195,7 @@ class Directory:
             each.close()
         self.watchers()
 
-    async def changes(self) -> AsyncGenerator[None, None]:
+    async def changes(self) -> AsyncGenerator[None]:
         """Yield at once, and then after agents were added, removed or changed, until the node stops."""
         changed = asyncio.Event()
         end = self.watchers.add(changed.set)

@@ -104,7 +104,7 @@ class Transfers:
             raise ValueRefused("the caller no longer waits for this call")
         return self._open[id]
 
-    async def _send_arguments(self, request: Request[int]) -> AsyncGenerator[bytes, None]:
+    async def _send_arguments(self, request: Request[int]) -> AsyncGenerator[bytes]:
         for chunk in _chunks(self._find(request.body).arguments):
             yield chunk
 
@@ -115,7 +115,7 @@ class Transfers:
 
 async def fetch_arguments(node: CoreNode, caller: NodeId, transfer: int) -> Any:
     """Fetch large arguments from the caller. Raises what ``node.stream`` raises."""
-    chunks: AsyncGenerator[bytes, None] = node.stream(caller, ARGUMENTS, transfer)
+    chunks: AsyncGenerator[bytes] = node.stream(caller, ARGUMENTS, transfer)
     async with aclosing(chunks):
         return await _joined(chunks)
 
@@ -125,7 +125,7 @@ async def send_result(node: CoreNode, caller: NodeId, transfer: int, value: Any)
     ``node.request`` raises."""
     raw = pack(value, "the result")
 
-    async def items() -> AsyncGenerator[Any, None]:
+    async def items() -> AsyncGenerator[Any]:
         for each in (transfer, *_chunks(raw)):
             yield each
 

@@ -11,13 +11,10 @@ from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import dataclass
 from math import inf
 from random import Random
-from typing import Generic, TypeVar
 
 from gossamer.mesh.extensions.agents.config import ScoreWeights
 from gossamer.transport.base import SECOND
 from gossamer.transport.bounded_dict import BoundedDict
-
-K = TypeVar("K", bound=Hashable)
 
 HALF_LIFE_NS = 5 * SECOND  # half-life of a measurement's weight: a change shows within ten seconds
 NEAR = 0.1  # scores that differ by less are equally good: measurements vary that much (a guess)
@@ -28,7 +25,7 @@ SEEN_MAX = 4096  # providers tracked; the least recently used one is dropped fir
 
 
 @dataclass(frozen=True, slots=True)
-class Provider(Generic[K]):
+class Provider[K: Hashable]:
     """A candidate for a call. ``key`` identifies it and breaks ties. ``match`` is how well it fits, from 0 to 1."""
 
     key: K
@@ -37,7 +34,7 @@ class Provider(Generic[K]):
 
 
 @dataclass(frozen=True, slots=True)
-class Score(Generic[K]):
+class Score[K: Hashable]:
     """A provider's score, and what it is made of."""
 
     provider: Provider[K]
@@ -60,7 +57,7 @@ class _Stats:
     job_progress_at: float = -inf  # when it was last seen to have finished such a call, in event loop time
 
 
-class LoadBalancer(Generic[K]):
+class LoadBalancer[K: Hashable]:
     """Scores and ranks providers by the results of this node's calls."""
 
     def __init__(self, weights: ScoreWeights | None = None) -> None:

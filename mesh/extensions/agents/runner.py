@@ -294,9 +294,7 @@ class Runner:
             else:
                 self.release(function.name)
 
-    async def _stream(
-        self, function: Function, metrics: CallMetrics, request: Request[Any]
-    ) -> AsyncGenerator[Any, None]:
+    async def _stream(self, function: Function, metrics: CallMetrics, request: Request[Any]) -> AsyncGenerator[Any]:
         ask = _ask_of(request)
         if (refusal := await self._refusal(function, request.sender, ask)) is not None:
             metrics.refusals += 1

@@ -7,11 +7,9 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from math import inf
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from gossamer.mesh.base.blocks import Block
-
-T = TypeVar("T")
 
 
 class QuotaHold(Protocol):
@@ -23,7 +21,7 @@ class QuotaHold(Protocol):
 
 
 class SlotHolder(Protocol):
-    async def without_slot(self, work: Coroutine[Any, Any, T]) -> T:
+    async def without_slot[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Wait for ``work``, and then for a slot."""
 
     async def acquire_lock(self, lock: Any) -> Any:
@@ -91,7 +89,7 @@ def current_holder() -> SlotHolder | None:
     return None if reference is None else reference()
 
 
-def without_slot(work: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
+def without_slot[T](work: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
     """Wrap ``work`` so that a durable task releases its concurrency slot while it awaits the result."""
     holder = current_holder()
     return work if holder is None else holder.without_slot(work)

@@ -25,7 +25,7 @@ class ReadLog(ControlStream, frozen=True, tag="audit.read"):
     for_clients = True
     right = "admin"
 
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         if (log := AuditExtension.of(node).log) is None:
             raise NotSo(OFF)
         with log.reading():

@@ -86,7 +86,7 @@ async def write_backup(
     return backup
 
 
-async def collect(context: Context, is_all: bool, skip: Collection[str]) -> AsyncGenerator[Any, None]:
+async def collect(context: Context, is_all: bool, skip: Collection[str]) -> AsyncGenerator[Any]:
     """The manifest, and then the blocks of its files. Raises ``BackupError`` and ``AccessDenied``."""
     plan = await _plan(context, skip) if is_all else _Plan([context.id])
     created = now()
@@ -285,7 +285,7 @@ def _is_transient(failure: BaseException) -> bool:
     return isinstance(failure.__cause__, AnswerLost | TryAgain)
 
 
-async def _read(context: Context, id: NodeId) -> AsyncGenerator[Any, None]:
+async def _read(context: Context, id: NodeId) -> AsyncGenerator[Any]:
     """The ``BackupMember``, and then exactly the bytes that it announces, so none can pass for another member's."""
     name = context.members.name_of(id)
     own = BackupExtension.of(context.node)
@@ -316,7 +316,7 @@ async def _read(context: Context, id: NodeId) -> AsyncGenerator[Any, None]:
         raise BackupError(f"{name} cannot be backed up: {why}") from failed
 
 
-async def _next(items: AsyncGenerator[Any, None], timeout_s: float) -> Any:
+async def _next(items: AsyncGenerator[Any], timeout_s: float) -> Any:
     async with asyncio.timeout(timeout_s):
         item = await anext(items, None)
     if isinstance(item, str):

@@ -101,7 +101,7 @@ class BackupExtension(Extension):
     async def _serve_look_up(self, request: Request[list[int]]) -> list[list[int]]:
         return [[key, seq] for key, seq in await look_up(self.context, request.body)]
 
-    async def _serve_logs(self, request: Request[None]) -> AsyncGenerator[Any, None]:
+    async def _serve_logs(self, request: Request[None]) -> AsyncGenerator[Any]:
         logs = [list(row) for row in self.context.disk.log_ranges()]
         for start in range(0, len(logs), LOGS_PER_ITEM):
             yield logs[start : start + LOGS_PER_ITEM]
@@ -109,7 +109,7 @@ class BackupExtension(Extension):
     async def _serve_absent(self, request: Request[None]) -> dict[str, str]:
         return {str(id): name for id, name in self.context.members.absent_disks().items()}
 
-    async def own_data(self, receiver: str) -> AsyncGenerator[Any, None]:
+    async def own_data(self, receiver: str) -> AsyncGenerator[Any]:
         """The name and size of each file, and then their blocks. Raises ``BackupError``, ``StorageFault``."""
         from gossamer.mesh.extensions.backup.source import read_directory
 
@@ -141,7 +141,7 @@ class BackupExtension(Extension):
         self._damaged_records = damaged_records
         self._lineage = lineage
 
-    async def _serve(self, request: Request[None]) -> AsyncGenerator[Any, None]:
+    async def _serve(self, request: Request[None]) -> AsyncGenerator[Any]:
         """Stream this node's data to another member. A string item is an error message."""
         try:
             self._require_consent()

@@ -20,7 +20,7 @@ from datetime import UTC, datetime
 from functools import partial
 from itertools import count
 from pathlib import Path
-from typing import IO, TypeAlias, cast
+from typing import IO, cast
 
 import msgspec
 
@@ -50,7 +50,7 @@ SPARE_BYTES = 128 << 20  # a copy leaves this much of a volume, so that the node
 
 log = escaping_logger("gossamer.backup")
 
-Progress: TypeAlias = Callable[[str, int, int], object]
+type Progress = Callable[[str, int, int], object]
 """Receives the name of a stage, the bytes of it that are done, and their total."""
 
 

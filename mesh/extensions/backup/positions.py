@@ -44,7 +44,7 @@ def of_spaces(context: Context) -> Iterator[Position]:
         yield Position.of(stream, StoredItem(actor, seq, until_ms=0 if is_implied else None))
 
 
-async def _of_namespace(context: Context) -> AsyncGenerator[Position, None]:
+async def _of_namespace(context: Context) -> AsyncGenerator[Position]:
     for extension in context._own_extensions():
         async with aclosing(extension._stored_items()) as items:
             async for item in items:

@@ -17,7 +17,7 @@ from gossamer.mesh.extensions.connections.worker import Worker
 ITEM_BYTES = 64 << 10  # several fit into the window of a stream
 
 
-async def read_directory(directory: Path, on_checked: Callable[[int, str], object]) -> AsyncGenerator[Any, None]:
+async def read_directory(directory: Path, on_checked: Callable[[int, str], object]) -> AsyncGenerator[Any]:
     """The name and size of each file, and then their blocks.
 
     ``on_checked`` first gets the number of damaged records, and the lineage of the database.

@@ -11,7 +11,6 @@ from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 from itertools import count
-from typing import TypeAlias
 
 from gossamer.mesh.base.callbacks import log
 from gossamer.mesh.base.dangers import Danger
@@ -40,7 +39,7 @@ from gossamer.mesh.extensions.blobs.wire import COPIES, DONE, UNOWNED, Extend, H
 from gossamer.mesh.extensions.storage.errors import BlobDamaged, BlobNotDeleted, KeepersUnreachable, UnknownBlob
 from gossamer.transport.identity import NodeId
 
-Data: TypeAlias = (
+type Data = (
     "bytes | bytearray | memoryview | str | os.PathLike[str] | Readable | Iterable[bytes] | AsyncIterable[bytes]"
 )
 
@@ -321,7 +320,7 @@ class Blobs:
             await self._offload(file.finish)
         return size
 
-    async def read(self, ref: BlobRef | str) -> AsyncGenerator[bytes, None]:
+    async def read(self, ref: BlobRef | str) -> AsyncGenerator[bytes]:
         """Yield the parts of a blob in order. A part that is damaged on one keeper is read from another."""
         id, token = split_reference(name_of(ref))
         await self._wait_for_mesh()
@@ -349,7 +348,7 @@ class Blobs:
         else:
             raise UnknownBlob(name_of(ref), "it was deleted")
 
-    async def _read_online(self, header: Header) -> AsyncGenerator[bytes, None]:
+    async def _read_online(self, header: Header) -> AsyncGenerator[bytes]:
         id = header.id
         cached = await self._cache.get(id, header.until_ms)
         # The first read downloads it even so, or its author would never learn that the keepers' copies are damaged.

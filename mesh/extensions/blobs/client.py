@@ -63,7 +63,7 @@ class RemoteBlobs(Blobs):
     async def delete(self, ref: BlobRef | str) -> bool:
         return bool(await self._connection().ask(BlobDelete(name_of(ref), namespace=self._namespace)))
 
-    async def read(self, ref: BlobRef | str) -> AsyncGenerator[bytes, None]:
+    async def read(self, ref: BlobRef | str) -> AsyncGenerator[bytes]:
         connection = self._connection()
         request = BlobGet(name_of(ref), namespace=self._namespace)
         done = 0

@@ -59,7 +59,7 @@ class BlobGet(BlobRequest, ControlQuery, ControlStream, frozen=True, tag="blob-g
 
     ref: Name
 
-    def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         return self.blobs(node).read(self.ref)
 
 
@@ -103,7 +103,7 @@ class BlobConfirm(BlobRequest, ControlStream, frozen=True, tag="blob-confirm"):
 
     timeout: Annotated[float, Meta(ge=0)] | None = None
 
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         await self.blobs(node).confirm(self.timeout)
         yield True
 
@@ -111,7 +111,7 @@ class BlobConfirm(BlobRequest, ControlStream, frozen=True, tag="blob-confirm"):
 class BlobList(BlobRequest, ControlQuery, ControlStream, frozen=True, tag="blob-list"):
     """Each reference, and the size of its blob."""
 
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         async for each in self.blobs(node):
             yield each.name, each.size
 

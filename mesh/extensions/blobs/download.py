@@ -44,7 +44,7 @@ class Download:
         placement = self._shard.placement
         return [*dict.fromkeys(own + placement.holders(self._id, self._copies) + placement.online)]
 
-    async def parts(self) -> AsyncGenerator[bytes, None]:
+    async def parts(self) -> AsyncGenerator[bytes]:
         """Yield the data in order. If a member lacks a part or it is damaged there, continue with another member."""
         self._members = await self._candidates()
         line = FIRST

@@ -126,7 +126,7 @@ class BlobsExtension(Extension):
             return [f"its cache may have deleted blobs, since {names} did not answer. Try again"]
         return []
 
-    async def _stored_items(self) -> AsyncGenerator[StoredItem, None]:
+    async def _stored_items(self) -> AsyncGenerator[StoredItem]:
         shard = self._shard
         if shard is None:
             return

@@ -174,7 +174,7 @@ class RecordStore:
                 self._correct(row.header)
                 yield row.header
 
-    async def tombstones(self, after: str = "") -> AsyncGenerator[Header, None]:
+    async def tombstones(self, after: str = "") -> AsyncGenerator[Header]:
         """The tombstones on disk whose ids follow ``after``, in their order. Damaged ones are left out."""
         while page := self._store.page(f"d/{after}\0", "d0", TOMBSTONES_PER_PAGE):
             for _, value in page:

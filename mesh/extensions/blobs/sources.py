@@ -8,14 +8,14 @@ from collections.abc import AsyncGenerator, AsyncIterable, Callable, Coroutine, 
 from contextlib import suppress
 from functools import partial
 from inspect import isasyncgen, isgenerator
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 
 from gossamer.mesh.core import function_threads as threads
 from gossamer.mesh.core.extension import Context
 from gossamer.mesh.extensions.blobs.chunks import CHUNK_BYTES
 
 STAGE = "mesh.staged"  # a store: data of an iterator, until its name is known
-Work: TypeAlias = Callable[[Callable[[], Any]], Coroutine[Any, Any, Any]]  # runs a function off the loop
+type Work = Callable[[Callable[[], Any]], Coroutine[Any, Any, Any]]  # runs a function off the loop
 
 
 class Readable(Protocol):
@@ -27,7 +27,7 @@ class Readable(Protocol):
 class Source:
     """Data that can be read again from its beginning."""
 
-    def parts(self) -> AsyncGenerator[bytes, None]:
+    def parts(self) -> AsyncGenerator[bytes]:
         """Yield the data in parts of ``CHUNK_BYTES``. The last one may be smaller."""
         raise NotImplementedError
 
@@ -43,7 +43,7 @@ class Bytes(Source):
             text = f"a blob must be bytes, a file path, a binary file object or an iterator of bytes, not {kind}"
             raise TypeError(text) from None
 
-    async def parts(self) -> AsyncGenerator[bytes, None]:
+    async def parts(self) -> AsyncGenerator[bytes]:
         for at in range(0, len(self._data), CHUNK_BYTES):
             yield bytes(self._data[at : at + CHUNK_BYTES])
             await asyncio.sleep(0)
@@ -56,7 +56,7 @@ class File(Source):
         self._path = path
         self._work = work
 
-    async def parts(self) -> AsyncGenerator[bytes, None]:
+    async def parts(self) -> AsyncGenerator[bytes]:
         with await self._work(partial(open, self._path, "rb")) as file:
             while part := await self._work(partial(file.read, CHUNK_BYTES)):
                 yield part
@@ -74,7 +74,7 @@ class Staged(Source):
         await self._store.put(f"{self._prefix}{self._count}", part)
         self._count += 1
 
-    async def parts(self) -> AsyncGenerator[bytes, None]:
+    async def parts(self) -> AsyncGenerator[bytes]:
         for at in range(self._count):
             yield await self._store.get(f"{self._prefix}{at}")
 
@@ -104,7 +104,7 @@ def _has_ended(data: Any) -> bool:
     return (isgenerator(data) and data.gi_frame is None) or (isasyncgen(data) and data.ag_frame is None)
 
 
-async def _read_file(file: Readable) -> AsyncGenerator[bytes, None]:
+async def _read_file(file: Readable) -> AsyncGenerator[bytes]:
     is_empty = True
     while part := _checked(await threads.call(file.read, (CHUNK_BYTES,), {})):
         is_empty = False
@@ -120,7 +120,7 @@ async def _position(file: Any) -> int:
     return 0
 
 
-async def _read_iterator(items: Iterator[bytes]) -> AsyncGenerator[bytes, None]:
+async def _read_iterator(items: Iterator[bytes]) -> AsyncGenerator[bytes]:
     def take() -> bytes:
         """Read several small items at once, since each switch to a thread takes time."""
         held = bytearray()
@@ -144,7 +144,7 @@ def _checked(part: Any) -> Any:
         raise TypeError(f"the parts of a blob must be bytes, not {type(part).__name__}: {remedy}") from None
 
 
-async def evenly(data: AsyncIterable[bytes]) -> AsyncGenerator[bytes, None]:
+async def evenly(data: AsyncIterable[bytes]) -> AsyncGenerator[bytes]:
     """Yield the bytes of ``data`` in parts of ``CHUNK_BYTES``."""
     held = bytearray()
     async for each in data:

@@ -204,7 +204,7 @@ class Upload:
         request = Create(BLOB, self._id, self._copies, b"", self._head, self._size)
         return await self._shard.batcher.ask_all(members, request, is_needed=self._needs_slow)
 
-    async def _bodies(self) -> AsyncGenerator[bytes, None]:
+    async def _bodies(self) -> AsyncGenerator[bytes]:
         """Yield the parts as they are stored."""
         again = Fingerprint()
         count = self._name.parts

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from importlib import import_module
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from gossamer.mesh.base.adapter_errors import InvalidUrl, MissingExtra
 from gossamer.mesh.base.urls.url import Url
 
-T = TypeVar("T")
 
-
-class Drivers(Generic[T]):
+class Drivers[T]:
     """The drivers of one interface. ``kind`` is "broker", "registry" or "archive".
 
     ``built_in`` has for each scheme ``"MODULE:CLASS"``, or ``"MODULE:CLASS[EXTRA]"`` if the module imports the client

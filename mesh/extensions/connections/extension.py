@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from gossamer.mesh.base.adapter_errors import AdapterError
 from gossamer.mesh.core.extension import Context, Extension
@@ -15,7 +15,6 @@ if TYPE_CHECKING:
     from gossamer.mesh.base.urls.url import Url
     from gossamer.mesh.extensions.connections.supervisor import Supervisor
 
-T = TypeVar("T")
 
 LABELS = ("kind", "url")
 
@@ -54,7 +53,9 @@ class AdaptersExtension(Extension):
     def is_idle(self) -> bool:
         return True
 
-    def supervise(self, kind: str, url: Url, create: Callable[[Url], AbstractAsyncContextManager[T]]) -> Supervisor[T]:
+    def supervise[T](
+        self, kind: str, url: Url, create: Callable[[Url], AbstractAsyncContextManager[T]]
+    ) -> Supervisor[T]:
         """A connection for this run of the node. Events, metrics, ``status`` and ``doctor`` show it until it is closed.
 
         ``create`` is usually ``Drivers.create``.

@@ -8,7 +8,7 @@ import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from random import Random
-from typing import Any, Generic, Literal, TypeVar
+from typing import Any, Literal
 
 from gossamer.mesh.base.adapter_errors import AdapterError
 from gossamer.mesh.base.errors import Closed
@@ -17,9 +17,6 @@ from gossamer.mesh.core.metrics import Count
 from gossamer.mesh.extensions.connections.events import AdapterDown, AdapterUp
 from gossamer.mesh.protocol.facts import Fact
 from gossamer.transport.backoff import Backoff
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 OPEN_S = 10.0  # timeout to connect and log in
 CALL_S = 30.0  # timeout for one use of the driver, unless the caller gives another limit
@@ -34,7 +31,7 @@ CHECK_CERTIFICATE = "Give its CA as cacert=FILE in the URL, and use a host name 
 log = logging.getLogger("gossamer.adapters")
 
 
-class Supervisor(Generic[T]):
+class Supervisor[T]:
     """One connection, which is opened when it is needed. Several tasks may use it at once.
 
     A node gets one from ``AdaptersExtension.supervise``. A command creates its own, and closes it with ``aclosing``.
@@ -89,7 +86,7 @@ class Supervisor(Generic[T]):
         if self._open is opened:
             self.succeeded()
 
-    async def retry(self, work: Callable[[T], Awaitable[R]], timeout: float | None = CALL_S) -> R:
+    async def retry[R](self, work: Callable[[T], Awaitable[R]], timeout: float | None = CALL_S) -> R:
         """Repeat ``work`` with the driver until it succeeds. Raises ``Closed``."""
         while True:
             with suppress(AdapterError):

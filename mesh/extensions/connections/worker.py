@@ -8,9 +8,7 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from functools import partial
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
 class Worker:
@@ -24,7 +22,7 @@ class Worker:
         self._thread = threading.Thread(target=self._serve, name=f"gossamer-{name}", daemon=True)
         self._is_closed = False
 
-    async def run(self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> T:
+    async def run[T](self, function: Callable[..., T], /, *args: Any, **kwargs: Any) -> T:
         """The result of the call. If the caller is cancelled, a call that has begun still runs to its end."""
         return await asyncio.wrap_future(self._submit(partial(function, *args, **kwargs)))
 
@@ -42,7 +40,7 @@ class Worker:
         self._calls.put(None)
         return done
 
-    def _submit(self, call: Callable[[], T]) -> Future[T]:
+    def _submit[T](self, call: Callable[[], T]) -> Future[T]:
         if self._is_closed:
             raise ConnectionError("the connection is closed")
         if self._thread.ident is None:

@@ -9,14 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from contextlib import suppress
-from typing import TypeVar
 
 from msgspec import DecodeError, Struct, msgpack
 
 from gossamer.mesh.core.extension import Context
 from gossamer.mesh.extensions.consensus.base.names import CHOICES
 
-T = TypeVar("T")
 VOTERS = "voters"
 LOCATIONS_MAX = 4  # per store; the oldest is forgotten
 
@@ -41,7 +39,7 @@ class Choices:
     def __init__(self, context: Context) -> None:
         self._context = context
 
-    def _read(self, name: str, kind: type[T]) -> dict[str, T]:
+    def _read[T](self, name: str, kind: type[T]) -> dict[str, T]:
         space = self._context.node._held(CHOICES)
         entries = None if space is None else space.get(name)
         found = {}

@@ -83,7 +83,7 @@ class RemoteBackend(Backend):
                     raise no_quorum("a write", error.missing, nodes=error.nodes, may_take_effect=True) from error
                 raise
 
-    async def watch(self, keys: Range, after: int, *, timeout: float) -> AsyncGenerator[Changes, None]:
+    async def watch(self, keys: Range, after: int, *, timeout: float) -> AsyncGenerator[Changes]:
         attempt = self._connection.attempt()
         while True:
             with attempt:

@@ -117,7 +117,7 @@ class WatchKeys(ControlQuery, ControlStream, frozen=True, tag="consensus.watch")
     after: Revision
     timeout: Positive
 
-    async def items(self, node: CoreNode) -> AsyncGenerator[bytes, None]:
+    async def items(self, node: CoreNode) -> AsyncGenerator[bytes]:
         from gossamer.mesh.extensions.consensus.base.backend import Range
 
         async with aclosing(

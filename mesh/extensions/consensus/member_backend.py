@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import ExitStack, aclosing, suppress
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from gossamer.mesh.base.dangers import Danger, broken_lock
 from gossamer.mesh.base.errors import Closed, MeshError
@@ -35,7 +35,6 @@ if TYPE_CHECKING:
     from gossamer.mesh.extensions.consensus.etcd.backend import EtcdBackend
     from gossamer.mesh.extensions.consensus.etcd_access import InheritedEtcd, OwnEtcd
 
-T = TypeVar("T")
 RECORD_AGAIN_S = 0.25  # doubles after each attempt
 RECORD_AGAIN_S_MAX = 60.0
 USE = "`gossamer consensus use etcd` on a member that was given the right URL, or `gossamer consensus use voters`"
@@ -136,7 +135,9 @@ class MemberBackend(Backend):
             await self._context.progress.wait_until(lambda: not is_early(), timeout)
             self._has_caught_up = True  # etcd works without the mesh, so renewals must not wait again
 
-    async def _run(self, call: Callable[[Backend, float], Awaitable[T]], timeout: float, *, writes: bool = True) -> T:
+    async def _run[T](
+        self, call: Callable[[Backend, float], Awaitable[T]], timeout: float, *, writes: bool = True
+    ) -> T:
         began = self._context.clock()
 
         def time_left() -> float:
@@ -258,7 +259,7 @@ class MemberBackend(Backend):
             self._context.dangers.begin(broken_lock(name, holder, entry.created))
         return await self.revoke(lease, timeout=timeout)
 
-    async def watch(self, keys: Range, after: int, *, timeout: float) -> AsyncGenerator[Changes, None]:
+    async def watch(self, keys: Range, after: int, *, timeout: float) -> AsyncGenerator[Changes]:
         await self._catch_up(timeout / 2)
         watch = self._watch_voters if self._consensus.uses_voters else self._watch_etcd
         async with aclosing(watch(keys, after, timeout)) as watched:
@@ -266,7 +267,7 @@ class MemberBackend(Backend):
                 yield changes
         raise ConsensusRefused("the mesh has changed its consensus store, so versions differ. Repeat the call")
 
-    async def _watch_voters(self, keys: Range, after: int, timeout: float) -> AsyncGenerator[Changes, None]:
+    async def _watch_voters(self, keys: Range, after: int, timeout: float) -> AsyncGenerator[Changes]:
         """Watch on the voters until the mesh changes its store. They also respond if no key has changed."""
         async with aclosing(self._voters.watch(keys, after, timeout=timeout)) as watched:
             async for changes in watched:
@@ -274,7 +275,7 @@ class MemberBackend(Backend):
                     return
                 yield changes
 
-    async def _watch_etcd(self, keys: Range, after: int, timeout: float) -> AsyncGenerator[Changes, None]:
+    async def _watch_etcd(self, keys: Range, after: int, timeout: float) -> AsyncGenerator[Changes]:
         """Watch on etcd. That can be silent for minutes, so a change of store or a revocation has to interrupt it."""
         first: set[str] = set()
         while not self._consensus.uses_voters:
@@ -288,7 +289,7 @@ class MemberBackend(Backend):
                     after = changes.revision
                     yield changes
 
-    async def _next_unless_outdated(self, watched: AsyncGenerator[Changes, None], stores: set[str]) -> Changes | None:
+    async def _next_unless_outdated(self, watched: AsyncGenerator[Changes], stores: set[str]) -> Changes | None:
         guard = self._context.rights.guard
         interruption = asyncio.timeout(None)
 

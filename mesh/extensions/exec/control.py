@@ -47,7 +47,7 @@ class Exec(ControlStream, frozen=True, tag="exec"):
     order: _Order
     collect: list[bytes]
 
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         from gossamer.mesh.extensions.exec.once import ExecJob
 
         extension = ExecExtension.of(node)
@@ -66,7 +66,7 @@ class Each(ControlExchange, frozen=True, tag="each"):
 
     order: _Order
 
-    async def answers(self, node: CoreNode, items: AsyncIterator[Any]) -> AsyncGenerator[Any, None]:
+    async def answers(self, node: CoreNode, items: AsyncIterator[Any]) -> AsyncGenerator[Any]:
         from gossamer.mesh.extensions.exec.each import EachJob
 
         inputs = [row async for item in items for row in msgspec.convert(item, list[tuple[bytes, bytes, bytes]])]

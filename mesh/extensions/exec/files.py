@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path, PurePath
 from tempfile import TemporaryDirectory
-from typing import BinaryIO, NamedTuple, ParamSpec, TypeVar
+from typing import BinaryIO, NamedTuple
 
 from gossamer.mesh.base.sizes import show_size
 from gossamer.mesh.extensions.exec.protocol import PART_BYTES, Data, File, Frame
@@ -20,9 +20,6 @@ from gossamer.transport.offload import finished
 from gossamer.transport.system.file_modes import make_directories
 from gossamer.transport.system.files import open_without_waiting, replace
 from gossamer.transport.tasks import start_later
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 RESERVE_BYTES_MAX = 64 << 20  # that a large file has to leave free, since a node needs its disk too
 
@@ -88,7 +85,7 @@ def list_to_send(roots: Iterable[tuple[str, Path]], without: Path | None) -> dic
     return listing.sources
 
 
-async def frames_of(sources: Iterable[Source]) -> AsyncGenerator[Frame, None]:
+async def frames_of(sources: Iterable[Source]) -> AsyncGenerator[Frame]:
     """Raises ``FileProblem``, also for a file that has changed since it was listed."""
     for source in sources:
         size = 0 if source.is_directory else source.status.st_size
@@ -198,7 +195,7 @@ def move_into(source: Path, folder: Path) -> None:
             replace(child, path)
 
 
-async def in_thread(work: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> T:
+async def in_thread[**P, T](work: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> T:
     """A cancellation waits for ``work``. Otherwise its directory could be removed while it still writes there."""
     return await finished(start_later(asyncio.to_thread(work, *arguments, **options), "files of a command"))
 

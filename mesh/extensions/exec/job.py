@@ -58,7 +58,7 @@ class Job:
         self._shared: dict[str, Source] = {}  # the files of --send
         self._events: asyncio.Queue[dict[str, Any] | None] = asyncio.Queue(EVENTS_WAITING_MAX)
 
-    async def events(self) -> AsyncGenerator[dict[str, Any], None]:
+    async def events(self) -> AsyncGenerator[dict[str, Any]]:
         """Run the job, which ends when this is closed. Raises ``NotSo`` and ``AccessDenied``."""
         self._context.rights.require(request_need(protocol.RUN))
         await self._context.catch_up()

@@ -66,8 +66,8 @@ class Machine:
             self.running -= 1
 
     async def _answer(
-        self, request: Request[AsyncIterator[bytes]], frames: AsyncGenerator[Frame, None]
-    ) -> AsyncGenerator[bytes, None]:
+        self, request: Request[AsyncIterator[bytes]], frames: AsyncGenerator[Frame]
+    ) -> AsyncGenerator[bytes]:
         async with aclosing(protocol.encoded(frames)) as items:
             async for item in items:
                 self._context.rights.require(request_need(protocol.RUN), request.sender)  # it may have lost its role
@@ -78,7 +78,7 @@ class Machine:
             if not self._context.rights.allows(caller, request_need(protocol.RUN)):
                 self._context.spawn(tree.end(), "end of a command")
 
-    async def _open(self, request: Request[AsyncIterator[bytes]]) -> AsyncGenerator[Frame, None]:
+    async def _open(self, request: Request[AsyncIterator[bytes]]) -> AsyncGenerator[Frame]:
         opening = protocol.decode(await anext(request.body))
         if not isinstance(opening, Open):
             raise TypeError("a session must begin with Open")
@@ -94,7 +94,7 @@ class Machine:
         finally:
             self._sessions.pop(key, None)
 
-    async def _run(self, request: Request[AsyncIterator[bytes]]) -> AsyncGenerator[Frame, None]:
+    async def _run(self, request: Request[AsyncIterator[bytes]]) -> AsyncGenerator[Frame]:
         run = protocol.decode(await anext(request.body))
         if not isinstance(run, Run):
             raise TypeError("a command must begin with Run")
@@ -185,7 +185,7 @@ def _explain_start(program: str, directory: Path, reason: str) -> str:
     return f"{text}. A script needs `chmod +x`, Unix line ends, and a first line such as #!/bin/sh"
 
 
-async def _output_of(process: asyncio.subprocess.Process) -> AsyncGenerator[Output, None]:
+async def _output_of(process: asyncio.subprocess.Process) -> AsyncGenerator[Output]:
     """The command waits while the caller is behind."""
     assert process.stdout is not None and process.stderr is not None
     pipes: dict[StreamName, asyncio.StreamReader] = {"stdout": process.stdout, "stderr": process.stderr}
@@ -212,7 +212,7 @@ async def _discard_output(process: asyncio.subprocess.Process) -> None:
                 pass
 
 
-async def _results(run: Run, directory: Path, given: Mapping[str, Source], status: int) -> AsyncGenerator[Frame, None]:
+async def _results(run: Run, directory: Path, given: Mapping[str, Source], status: int) -> AsyncGenerator[Frame]:
     """Yield the files that the caller wants, and the ``Exit``."""
     unmatched: list[str] = []
     try:

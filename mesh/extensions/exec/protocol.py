@@ -85,7 +85,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(Frame).decode
 
 
-async def encoded(frames: AsyncGenerator[Frame, None]) -> AsyncGenerator[bytes, None]:
+async def encoded(frames: AsyncGenerator[Frame]) -> AsyncGenerator[bytes]:
     async with aclosing(frames):
         async for frame in frames:
             yield _encode(frame)

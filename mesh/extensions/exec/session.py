@@ -88,8 +88,8 @@ async def open_session(context: Context, machine: NodeId, shared: Iterable[Sourc
         yield Session(context, machine, id, answer.cores)
 
 
-def _body(first: Open | Run, sources: Iterable[Source]) -> AsyncGenerator[bytes, None]:
-    async def frames() -> AsyncGenerator[Frame, None]:
+def _body(first: Open | Run, sources: Iterable[Source]) -> AsyncGenerator[bytes]:
+    async def frames() -> AsyncGenerator[Frame]:
         yield first
         async for frame in frames_of(sources):
             yield frame

@@ -35,7 +35,7 @@ class FolderPush(ControlExchange, frozen=True, tag="folder-push"):
     copies: Annotated[int, Meta(ge=1, le=16)] = 2
     restart: bool = False
 
-    async def answers(self, node: CoreNode, items: AsyncIterator[Any]) -> AsyncGenerator[Any, None]:
+    async def answers(self, node: CoreNode, items: AsyncIterator[Any]) -> AsyncGenerator[Any]:
         from gossamer.mesh.extensions.folders.push import Push
         from gossamer.mesh.extensions.folders.source import Entry
         from gossamer.mesh.extensions.folders.tree import check_size
@@ -86,7 +86,7 @@ class FolderPull(ControlStream, frozen=True, tag="folder-pull"):
     offline: bool = False
     umask: int = 0
 
-    def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         from gossamer.mesh.extensions.folders.pull import follow, pull
 
         folders = FoldersExtension.of(node)

@@ -6,7 +6,7 @@ from collections.abc import AsyncGenerator, Callable, Collection, Sequence
 from contextlib import aclosing, nullcontext
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from gossamer.mesh.extensions.blobs.chunks import SMALL_BYTES
 from gossamer.mesh.extensions.folders.catalog import Catalog
@@ -18,9 +18,6 @@ from gossamer.mesh.extensions.folders.target import Status, Target, casefold_pat
 from gossamer.mesh.extensions.folders.transfers import JOB_FILES_MAX, Group, disk_groups, run_all, run_each
 from gossamer.mesh.extensions.folders.tree import ROOT, File, Piece, Tree, count_pieces, digest, pieces_of
 from gossamer.mesh.extensions.storage.errors import BlobDamaged, KeepersUnreachable, UnknownBlob
-
-T = TypeVar("T")
-Item = TypeVar("Item")
 
 UNAVAILABLE = (BlobDamaged, KeepersUnreachable, UnknownBlob)  # a returning member or a newer head can end each
 EDITED = "it was edited here"
@@ -47,7 +44,7 @@ class Pull:
         self._written = 0
         self._removed = 0
 
-    async def run(self) -> AsyncGenerator[dict[str, Any], None]:
+    async def run(self) -> AsyncGenerator[dict[str, Any]]:
         """Yield the progress, and then the event "pulled". Raises ``MeshError`` and ``OSError``."""
         target = self._target
         tree = await self._contents.tree(self._head)
@@ -74,10 +71,12 @@ class Pull:
         counts = {"written": self._written, "removed": self._removed}
         yield {"event": "pulled", **describe(self._head), **counts, "kept": self._kept}
 
-    async def _offload(self, function: Callable[..., T], *arguments: Any) -> T:
+    async def _offload[T](self, function: Callable[..., T], *arguments: Any) -> T:
         return await self._context._offload_long(partial(function, *arguments))
 
-    async def _offload_each(self, function: Callable[[Item], T], items: Sequence[Item]) -> list[tuple[Item, T]]:
+    async def _offload_each[Item, T](
+        self, function: Callable[[Item], T], items: Sequence[Item]
+    ) -> list[tuple[Item, T]]:
         """Return each item with its result. Several calls share a job on the thread."""
 
         def call(batch: Sequence[Item]) -> list[tuple[Item, T]]:
@@ -230,7 +229,7 @@ async def find_latest(catalog: Catalog, name: str, *, offline: bool = False) -> 
 
 async def pull(
     folders: FoldersExtension, name: str, root: Path, *, offline: bool = False, umask: int = 0
-) -> AsyncGenerator[dict[str, Any], None]:
+) -> AsyncGenerator[dict[str, Any]]:
     """Yield the events of a ``Pull``. If a push releases its version meanwhile, it continues with the new one."""
     catalog = folders.catalog
     head = await find_latest(catalog, name, offline=offline)
@@ -247,9 +246,7 @@ async def pull(
             head = await find_latest(catalog, name, offline=offline)
 
 
-async def follow(
-    folders: FoldersExtension, name: str, root: Path, *, umask: int = 0
-) -> AsyncGenerator[dict[str, Any], None]:
+async def follow(folders: FoldersExtension, name: str, root: Path, *, umask: int = 0) -> AsyncGenerator[dict[str, Any]]:
     """Pull each version. The event "waiting" reports each failure, after which it tries again."""
     check_name(name)
     catalog = folders.catalog

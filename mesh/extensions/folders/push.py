@@ -69,7 +69,7 @@ class Push:
         self._stamp = 0
         self._absent: set[str] = set()  # the blobs that are new to their keepers
 
-    async def run(self) -> AsyncGenerator[dict[str, Any], None]:
+    async def run(self) -> AsyncGenerator[dict[str, Any]]:
         """Yield the progress, and then the event "pushed". Raises ``MeshError`` and ``OSError``."""
         self._context.rights.require(WRITE_FOLDERS)
         async with self._folders.pushing(self._name):

@@ -21,7 +21,7 @@ QUICK_S = 0.5  # after a group that took less, the next ones are larger
 JOB_FILES_MAX = 64  # in one job on a thread, for which other work of the node waits
 
 Group: TypeAlias = list[Piece]
-Transfer: TypeAlias = Callable[[Group], Coroutine[Any, Any, None]]
+type Transfer = Callable[[Group], Coroutine[Any, Any, None]]
 
 
 class GroupLimits(NamedTuple):
@@ -63,7 +63,7 @@ def _groups(pieces: Iterable[Piece], limits: GroupLimits) -> Iterator[Group]:
         yield group
 
 
-async def run_all(stage: str, pieces: Sequence[Piece], transfer: Transfer) -> AsyncGenerator[dict[str, Any], None]:
+async def run_all(stage: str, pieces: Sequence[Piece], transfer: Transfer) -> AsyncGenerator[dict[str, Any]]:
     """Call ``transfer`` for each group, and yield the progress in bytes. The first error cancels the others."""
     loop = asyncio.get_running_loop()
     limits = SLOW_LINK

@@ -6,7 +6,7 @@ import socket
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal
 
 from aiohttp import web
 from cryptography.x509 import load_der_x509_certificate
@@ -24,7 +24,7 @@ PROXY_HEADERS = ("forwarded", "x-forwarded-", "x-real-ip", "via")  # how the nam
 
 # "callers" need a token. So do "scrapers", unless they are on this machine and the server has only its own token.
 # "probes" also have no limits: a process whose probe is refused gets restarted.
-Audience: TypeAlias = Literal["callers", "scrapers", "anyone", "probes"]
+type Audience = Literal["callers", "scrapers", "anyone", "probes"]
 
 
 class Unprotected(ValueError):

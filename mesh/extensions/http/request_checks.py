@@ -6,7 +6,7 @@ import asyncio
 import json
 from collections.abc import Awaitable, Callable, Iterable, Mapping, MutableMapping
 from contextlib import suppress
-from typing import Any, TypeAlias
+from typing import Any
 from urllib.parse import quote, unquote
 
 from gossamer.mesh.base.loggers import escaping_logger
@@ -24,11 +24,11 @@ from gossamer.mesh.extensions.http.refusal_log import RefusalLog
 from gossamer.mesh.extensions.http.resource_metadata import ResourceMetadata, is_metadata
 from gossamer.mesh.extensions.http.tls import Certificates
 
-Scope: TypeAlias = MutableMapping[str, Any]
-Receive: TypeAlias = Callable[[], Awaitable[MutableMapping[str, Any]]]
-Send: TypeAlias = Callable[[MutableMapping[str, Any]], Awaitable[None]]
-App: TypeAlias = Callable[[Scope, Receive, Send], Awaitable[None]]
-Explain: TypeAlias = Callable[[str, int, str], Any]
+type Scope = MutableMapping[str, Any]
+type Receive = Callable[[], Awaitable[MutableMapping[str, Any]]]
+type Send = Callable[[MutableMapping[str, Any]], Awaitable[None]]
+type App = Callable[[Scope, Receive, Send], Awaitable[None]]
+type Explain = Callable[[str, int, str], Any]
 
 CALLER = "gossamer.caller"  # the key of the ``Caller`` in a request's scope
 LOOPBACK_HOSTS = ("127.0.0.1", "localhost", "[::1]")

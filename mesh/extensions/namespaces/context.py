@@ -13,7 +13,7 @@ from gossamer.mesh.base.callbacks import Callbacks
 from gossamer.mesh.base.errors import NotReached
 from gossamer.mesh.core.context_members import ContextMembers
 from gossamer.mesh.core.context_rights import ContextRights
-from gossamer.mesh.core.extension import Context, E, Extension, Peer
+from gossamer.mesh.core.extension import Context, Extension, Peer
 from gossamer.mesh.core.metrics import Metrics
 from gossamer.mesh.trust.policy import Need, private_name
 from gossamer.mesh.trust.privacy import may_read, was_removed
@@ -111,7 +111,7 @@ class PrivateContext(Context):
         handle = self._spawned[work] = self.root.spawn(work, name)
         return handle
 
-    def extension(self, kind: type[E]) -> E:
+    def extension[E: Extension](self, kind: type[E]) -> E:
         return cast(E, self.extensions[kind])
 
     def _own_extensions(self) -> list[Extension]:
@@ -129,7 +129,7 @@ class PrivateContext(Context):
     async def request(self, to: NodeId, name: str, body: Any = None, *, timeout: float | None) -> Any:
         return await super().request(to, self._name_for(to, name), body, timeout=timeout)
 
-    async def stream(self, to: NodeId, name: str, body: Any) -> AsyncGenerator[Any, None]:
+    async def stream(self, to: NodeId, name: str, body: Any) -> AsyncGenerator[Any]:
         async with aclosing(super().stream(to, self._name_for(to, name), body)) as items:
             async for each in items:
                 yield each

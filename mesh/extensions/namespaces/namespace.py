@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Iterable
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, overload
 
 from gossamer.mesh.base.durations import to_seconds
 from gossamer.mesh.core.messenger import list_of_bodies
@@ -24,8 +24,6 @@ from gossamer.mesh.trust.policy import Need
 if TYPE_CHECKING:
     from gossamer.mesh.extensions.agents.caller import Answers
     from gossamer.mesh.extensions.blobs.blobs import Blobs
-
-T = TypeVar("T")
 
 
 class Namespace:
@@ -51,7 +49,7 @@ class Namespace:
         return await pools(self._node, self.agents())
 
     @overload
-    def call(
+    def call[T](
         self,
         capability: str,
         arguments: Any = None,
@@ -65,7 +63,7 @@ class Namespace:
         self, capability: str, arguments: Any = None, *, stream: Literal[False] = False, **options: Any
     ) -> Coroutine[Any, Any, Any]: ...
     @overload
-    def call(
+    def call[T](
         self, capability: str, arguments: Any = None, *, stream: Literal[True], returns: type[T], **options: Any
     ) -> Answers[T]: ...
     @overload
@@ -94,7 +92,7 @@ class Namespace:
         do(self.publish_many, topic, list_of_bodies(bodies), **options)
 
     @overload
-    def subscribe(self, pattern: str, *, returns: type[T]) -> Subscription[T]: ...
+    def subscribe[T](self, pattern: str, *, returns: type[T]) -> Subscription[T]: ...
     @overload
     def subscribe(self, pattern: str, *, returns: Any = None) -> Subscription: ...
     def subscribe(self, pattern: str, *, returns: Any = None) -> Subscription:

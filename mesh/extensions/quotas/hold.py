@@ -5,13 +5,10 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from functools import wraps
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from gossamer.mesh.base.blocks import Block, enter_block
 from gossamer.mesh.extensions.agents.waiting import current_holder
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class Hold:
@@ -28,7 +25,7 @@ class Hold:
         self.spawn = spawn
         self._exits = AsyncExitStack()
 
-    def __call__(self, function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
+    def __call__[**P, T](self, function: Callable[P, Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
         """Hold the units during each call. ``contextlib`` of Python 3.15 would not await a plain function's result."""
 
         @wraps(function)

@@ -175,7 +175,7 @@ class RecordsExtension(Extension):
     async def _release(self) -> bool:
         return self._records is None or await self._records.repair.release()
 
-    async def _stored_items(self) -> AsyncGenerator[StoredItem, None]:
+    async def _stored_items(self) -> AsyncGenerator[StoredItem]:
         if self._records is None:
             return
         keeper = self._records.keeper

@@ -186,7 +186,7 @@ class Listing:
                 await asyncio.sleep(0)
         yield encode(page)
 
-    async def _keys(self, query: Query) -> AsyncGenerator[list[str], None]:
+    async def _keys(self, query: Query) -> AsyncGenerator[list[str]]:
         """Yield the keys of the records to send, in batches. Empty batches let the caller send its heartbeats."""
         limit = query.limit
         newest: list[_Match] = []
@@ -210,7 +210,7 @@ class Listing:
         for first in range(0, len(newest), PAGE):
             yield [match.key for match in newest[first : first + PAGE]]
 
-    async def _search(self, query: Query) -> AsyncGenerator[_Matches, None]:
+    async def _search(self, query: Query) -> AsyncGenerator[_Matches]:
         """Yield the records on this node that pass the filters of ``query``."""
         # The open keys are noted before any sealed record is read, so one that is sealed meanwhile is not missed. A
         # possibly obsolete copy would show a task as open that may have ended long ago.

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from math import inf
-from typing import Any, Generic, Protocol, TypeAlias, TypeVar
+from typing import Any, Protocol, TypeAlias
 
 import msgspec
 
@@ -37,9 +37,6 @@ class Coded(Protocol):
     def code(self) -> int: ...
 
 
-Q = TypeVar("Q")
-A = TypeVar("A", bound=Coded)
-
 Asked: TypeAlias = tuple[Any, bytes, Callable[[Any], object] | None]  # a request, its encoding, and who gets the answer
 
 
@@ -68,7 +65,7 @@ class Queue:
                 on_answer(why)
 
 
-class Batcher(Generic[Q, A]):
+class Batcher[Q, A: Coded]:
     """Keeps one queue and at most one batch in flight for each member, so requests arrive in order.
 
     ``name`` is the handler on other members, ``here`` answers for this node, ``decode`` reads a reply. A

@@ -204,7 +204,7 @@ class Load(TaskRequest, ControlStream, frozen=True, tag="client-load"):
 
     stored: bytes
 
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         reader = await ClientReader.of(node, self.id, self.reader)
         value = await reader.source.load(Raw(self.stored))
         for start in range(0, len(value), PART_BYTES):
@@ -253,7 +253,7 @@ class List(ControlQuery, ControlStream, frozen=True, tag="client-list"):
 
     filters: dict[str, Any]
 
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         extension = TasksExtension.of(node)
         tasks = await extension.engine.list(**self.filters)
         # The client may have the right to a private namespace whose tasks this member cannot see.

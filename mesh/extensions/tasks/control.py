@@ -317,7 +317,7 @@ class TaskWatch(ControlQuery, ControlStream, frozen=True, tag="task-watch"):
     async def need(self, node: CoreNode) -> Need:
         return await task_need(node, self.id, "read")
 
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         task = await find_task(TasksExtension.of(node).engine, self.id)
         async with aclosing(task.events(self.after)) as events:
             while True:

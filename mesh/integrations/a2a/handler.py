@@ -78,7 +78,7 @@ class Handler(RequestHandler):
         with a2a_errors():
             info_of(context).access.require_inside()
 
-    async def _each_until_stopped(self, context: Any, events: AsyncGenerator[Any, None]) -> AsyncGenerator[Any, None]:
+    async def _each_until_stopped(self, context: Any, events: AsyncGenerator[Any]) -> AsyncGenerator[Any]:
         async with aclosing(events):
             while True:
                 async with self._until_stopped(context):
@@ -104,12 +104,12 @@ class Handler(RequestHandler):
         return view.message or apply_history_length(snapshot(view, task), config)
 
     @validate_request_params
-    async def on_message_send_stream(self, params: Any, context: Any) -> AsyncGenerator[Any, None]:
+    async def on_message_send_stream(self, params: Any, context: Any) -> AsyncGenerator[Any]:
         async with aclosing(self._each_until_stopped(context, self._stream(params, context))) as events:
             async for event in events:
                 yield event
 
-    async def _stream(self, params: Any, context: Any) -> AsyncGenerator[Any, None]:
+    async def _stream(self, params: Any, context: Any) -> AsyncGenerator[Any]:
         offer = await self._wanted(params, context)
         if offer is None or offer.is_task:
             async with aclosing(self._send(offer, params, context)) as sent:
@@ -155,7 +155,7 @@ class Handler(RequestHandler):
             parts=[to_a2a(each) for each in parts],
         )  # fmt: skip
 
-    async def _items(self, offer: Offer, arguments: Any, context: Any, context_id: str) -> AsyncGenerator[Marked, None]:
+    async def _items(self, offer: Offer, arguments: Any, context: Any, context_id: str) -> AsyncGenerator[Marked]:
         """Yield the items of a capability. They end when the conversation has what the turn saves."""
         async with (
             self._turn(offer, context, context_id) as conversation,
@@ -174,7 +174,7 @@ class Handler(RequestHandler):
 
     async def _send(
         self, offer: Offer | None, params: Any, context: Any
-    ) -> AsyncGenerator[tuple[TaskHandle, View, list[Any]], None]:
+    ) -> AsyncGenerator[tuple[TaskHandle, View, list[Any]]]:
         """Send a message to a new or existing task. Yield the task, then its updates until it ends or asks."""
         info = info_of(context)
         config = params.configuration
@@ -241,7 +241,7 @@ class Handler(RequestHandler):
         return await self._tasks.cancel(params, context)
 
     @validate_request_params
-    async def on_subscribe_to_task(self, params: Any, context: Any) -> AsyncGenerator[Any, None]:
+    async def on_subscribe_to_task(self, params: Any, context: Any) -> AsyncGenerator[Any]:
         """Yield the current task, then its updates until it ends.
 
         With the extension and a ``seq`` in the header ``Last-Event-ID``, start from the task as it was at that event.

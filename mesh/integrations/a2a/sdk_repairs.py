@@ -95,7 +95,7 @@ def is_legacy_message_stream(request: Any) -> bool:
     return bool(request.scope["path"].endswith("/v1/message:stream"))
 
 
-async def with_final(events: Any) -> AsyncGenerator[Any, None]:
+async def with_final(events: Any) -> AsyncGenerator[Any]:
     """Mark the question in such a stream as its last event. JSON-RPC has its JSON under "data"."""
     async with aclosing(events):
         async for each in events:

@@ -153,8 +153,8 @@ class StreamsExtension(Extension):
         context.serve(FOLLOW, self._on_follow)
 
     async def run(
-        self, scope: Scope, context_id: str, items: AsyncGenerator[Marked, None], schema: Schema
-    ) -> AsyncGenerator[Any, None]:
+        self, scope: Scope, context_id: str, items: AsyncGenerator[Marked], schema: Schema
+    ) -> AsyncGenerator[Any]:
         """Yield a new task, each item as a part of its artifact, and its end. ``schema`` is that of an item."""
         id = f"{PREFIX}{str(self.context.id)[:NODE_CHARS]}-{self._rng.getrandbits(80):020x}"
         task = Task(id=id, context_id=context_id, status=status(TaskState.TASK_STATE_WORKING))
@@ -197,7 +197,7 @@ class StreamsExtension(Extension):
             raise TaskNotCancelableError(f"the task {id} has ended")
         return Task.FromString(found.task)
 
-    async def follow(self, scope: Scope, id: str) -> AsyncGenerator[Any, None]:
+    async def follow(self, scope: Scope, id: str) -> AsyncGenerator[Any]:
         """Yield the task of a running stream, and then its updates until it ends."""
         task = await self.task(scope, id)
         holder = self._holder_of(id)
@@ -225,12 +225,12 @@ class StreamsExtension(Extension):
     def _holder_of(self, id: str) -> NodeId | None:
         return next((peer for peer in self.context.peers if id.startswith(PREFIX + str(peer)[:NODE_CHARS])), None)
 
-    async def _on_follow(self, request: Request[Wanted]) -> AsyncGenerator[list[Any], None]:
+    async def _on_follow(self, request: Request[Wanted]) -> AsyncGenerator[list[Any]]:
         async with aclosing(self._pieces(request.body, request.sender)) as pieces:
             async for piece in pieces:
                 yield piece
 
-    async def _pieces(self, wanted: Wanted, reader: NodeId) -> AsyncGenerator[list[Any], None]:
+    async def _pieces(self, wanted: Wanted, reader: NodeId) -> AsyncGenerator[list[Any]]:
         """Yield the events of a stream of this node, each as one or more ``[piece, is_last]``."""
         stream = self._visible(wanted)
         if stream is None or not self.context.rights.may_see(wanted.scope.namespace, reader):
@@ -274,7 +274,7 @@ def _shape(item: Schema) -> str:
     return "items" if any(is_untyped(each) or is_part(each) for each in options) else "list"
 
 
-async def _next(stream: _Stream, items: AsyncGenerator[Marked, None]) -> Marked:
+async def _next(stream: _Stream, items: AsyncGenerator[Marked]) -> Marked:
     try:
         async with asyncio.timeout(None) as stream.waiting:
             return await anext(items)

@@ -100,7 +100,7 @@ class Tasks:
 
     async def events(
         self, task: TaskHandle, *, control: bool = False, after: int | None = None, begins: Begins | None = None
-    ) -> AsyncGenerator[tuple[View, list[Any]], None]:
+    ) -> AsyncGenerator[tuple[View, list[Any]]]:
         """Yield the task, then the updates of each event until it has ended.
 
         The task is as it is now, or was at the event ``after``, or at the first one from there for which ``begins``.

@@ -123,7 +123,7 @@ class Archiver:
             rows = await find(request.query)
         return Reply(True, rows, tuple(silent))
 
-    async def stored_items(self) -> AsyncGenerator[StoredItem, None]:
+    async def stored_items(self) -> AsyncGenerator[StoredItem]:
         """Yield all items, the last written first. Raises ``StorageFault``."""
         await self._flush()
         before_seq = None

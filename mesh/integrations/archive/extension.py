@@ -162,13 +162,13 @@ class ArchiveExtension(Extension):
     def _lacks_successor(self) -> bool:
         return self._is_on and self._archiver is not None and self._archiver.transfer.lacks_successor
 
-    async def _stored_items(self) -> AsyncGenerator[StoredItem, None]:
+    async def _stored_items(self) -> AsyncGenerator[StoredItem]:
         if self._is_on and self._may_have_items():
             async with aclosing(self.archiver.stored_items()) as items:
                 async for item in items:
                     yield item
 
-    async def _items_at_stop(self, count: int) -> AsyncGenerator[StoredItem, None]:
+    async def _items_at_stop(self, count: int) -> AsyncGenerator[StoredItem]:
         if self._is_on and self._may_have_items():
             await self._handed_over.wait()  # it writes the last items, and sends them to the database
             for item in await self.archiver.unsent_items(count):

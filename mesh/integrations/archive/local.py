@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, suppress
 from itertools import starmap
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from msgspec.structs import astuple
 
@@ -20,8 +20,6 @@ from gossamer.mesh.integrations.archive.items import BIRTH_CHARS, Item, events_o
 from gossamer.mesh.integrations.archive.sqlite_file import connect, has_table, transaction
 from gossamer.mesh.integrations.archive.wire import FILE
 from gossamer.transport.runtime.process_forks import keep
-
-T = TypeVar("T")
 
 TABLE = "node_items"
 CLOSE_S = 10.0  # timeout of a close; then the thread is left to finish by itself
@@ -96,10 +94,10 @@ class LocalArchive:
         if db is not None:
             db.close()
 
-    async def _run(self, work: Callable[[sqlite3.Connection], T]) -> T:
+    async def _run[T](self, work: Callable[[sqlite3.Connection], T]) -> T:
         return self._call(work) if self._worker is None else await self._worker.run(self._call, work)
 
-    def _call(self, work: Callable[[sqlite3.Connection], T]) -> T:
+    def _call[T](self, work: Callable[[sqlite3.Connection], T]) -> T:
         try:
             return work(self._db or self._open())
         except (sqlite3.Error, OSError) as failed:
@@ -325,5 +323,5 @@ def _marks(values: Sequence[object]) -> str:
     return ", ".join("?" * len(values))
 
 
-def _pages(values: Sequence[T], count: int) -> Iterable[Sequence[T]]:
+def _pages[T](values: Sequence[T], count: int) -> Iterable[Sequence[T]]:
     return (values[first : first + count] for first in range(0, len(values), count))

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection
-from typing import TypeAlias
 
 from gossamer.mesh.core.extension import Context
 from gossamer.mesh.integrations.archive.interface import ArchiveQuery, ArchiveRow
 from gossamer.mesh.trust.policy import namespace_of_space
 from gossamer.transport.identity import NodeId
 
-Find: TypeAlias = Callable[[ArchiveQuery], Awaitable[list[ArchiveRow]]]
+type Find = Callable[[ArchiveQuery], Awaitable[list[ArchiveRow]]]
 
 
 def hidden_from(context: Context, asker: NodeId | None = None) -> frozenset[str]:

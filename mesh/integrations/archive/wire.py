@@ -22,7 +22,7 @@ def chunks(message: bytes) -> Iterator[bytes]:
     yield b""
 
 
-async def messages(stream: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, None]:
+async def messages(stream: AsyncGenerator[bytes]) -> AsyncGenerator[bytes]:
     """The messages in a stream of ``chunks``."""
     parts: list[bytes] = []
     async with aclosing(stream):

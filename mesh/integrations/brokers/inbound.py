@@ -12,7 +12,6 @@ from dataclasses import dataclass, field
 from itertools import groupby, takewhile
 from math import inf
 from operator import attrgetter
-from typing import TypeVar
 
 from gossamer.mesh.base.adapter_errors import AdapterError
 from gossamer.mesh.base.error_texts import summary
@@ -31,8 +30,6 @@ from gossamer.mesh.integrations.brokers.table import RouteTable
 from gossamer.mesh.integrations.brokers.targets import TARGETS, Publication
 from gossamer.mesh.integrations.brokers.via import digest
 from gossamer.transport.tasks import cancel_and_wait
-
-T = TypeVar("T")
 
 WINDOW_LEAST = 16  # records that are not acknowledged; beyond the window, the rest waits in the broker
 WINDOW_MAX = 20_000
@@ -388,7 +385,7 @@ def _group_of(mesh: str, target: str) -> str:
     return f"gossamer.{name if is_plain else digest(target.encode())}"
 
 
-async def _in_time(call: Awaitable[T]) -> T:
+async def _in_time[T](call: Awaitable[T]) -> T:
     limit = asyncio.timeout(CALL_S)
     try:
         async with limit:

@@ -39,7 +39,7 @@ _STILL_OPEN = (
     "Call close() on a cluster before you create the next; in a notebook, a restart of the kernel closes all"
 )
 
-_open_clusters: WeakSet["MeshCluster"] = WeakSet()
+_open_clusters: WeakSet[MeshCluster] = WeakSet()
 
 
 class MeshCluster(SpecCluster):

@@ -8,13 +8,12 @@ worker, and no plugin learns which item caused it. So this scheduler sends each 
 import asyncio
 from collections.abc import Coroutine
 from pickle import PickleBuffer
-from typing import Any, TypeVar
+from typing import Any
 
 from distributed import Scheduler
 from distributed.protocol.pickle import dumps
 from distributed.protocol.serialize import ToPickle
 
-T = TypeVar("T")
 Message = dict[str, Any]
 
 
@@ -62,7 +61,7 @@ class SchedulerFromNode:
 
         await self._run(move())
 
-    async def _run(self, work: Coroutine[Any, Any, T]) -> T:
+    async def _run[T](self, work: Coroutine[Any, Any, T]) -> T:
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self._scheduler.loop.asyncio_loop))
 
 

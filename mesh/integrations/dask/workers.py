@@ -70,7 +70,7 @@ class Launch(NamedTuple):
 
 class Folders(NamedTuple):
     scratch: Path  # for Dask's own files
-    working: "WorkingFolder"
+    working: WorkingFolder
 
 
 class PromptOutput(WorkerPlugin):
@@ -415,7 +415,7 @@ async def start_nanny(
     )
 
 
-def divide_machine(launch: Launch) -> tuple["Division", list[dict[str, Any]]]:
+def divide_machine(launch: Launch) -> tuple[Division, list[dict[str, Any]]]:
     """Return the division of the budget, and the options of each nanny that follow from it."""
     from gossamer.mesh.integrations.dask.budget import Budget, Hardware, WorkerSize, divide, parse_resources
 

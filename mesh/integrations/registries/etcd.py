@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from gossamer.mesh.base.adapter_errors import AdapterError
 from gossamer.mesh.base.urls.url import Url
@@ -14,8 +14,6 @@ from gossamer.mesh.extensions.consensus.etcd.cluster import Call, Cluster
 from gossamer.mesh.extensions.consensus.etcd.messages import Failure, GrantReply, RangeReply, RenewalReply, Reply
 from gossamer.mesh.extensions.consensus.etcd.url import EtcdUrl
 from gossamer.mesh.integrations.registries.registry import ENTRIES_MAX, Registry, RegistryEntry, from_json, to_json
-
-R = TypeVar("R", bound=Reply)
 
 FOLDER = "@nodes/"  # consensus keeps its keys below the quoted name of a mesh, which has no @
 CALL_S = 4.0  # timeout including retries; long enough for a leader election
@@ -63,10 +61,10 @@ class EtcdRegistry(Registry):
         first = partial(self._cluster.connections.first, path="/v3/lease/keepalive", body={"ID": str(lease)})
         return (await self._run(lambda address, token: first(address, token=token, kind=RenewalReply))).ttl > 0
 
-    async def _ask(self, path: str, body: dict[str, Any], kind: type[R]) -> R:
+    async def _ask[R: Reply](self, path: str, body: dict[str, Any], kind: type[R]) -> R:
         return await self._run(lambda address, token: self._cluster.connections.post(address, path, body, token, kind))
 
-    async def _run(self, request: Callable[[str, str], Awaitable[R]]) -> R:
+    async def _run[R: Reply](self, request: Callable[[str, str], Awaitable[R]]) -> R:
         call = Call("a request", CALL_S)
         try:
             return await self._cluster.run(call, lambda member, token: request(member.address, token))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from kazoo.client import KazooClient
 from kazoo.exceptions import NoAuthError, NoNodeError
@@ -26,8 +26,6 @@ from gossamer.mesh.integrations.registries.registry import (
     ttl_of,
 )
 from gossamer.transport.address import join_address
-
-T = TypeVar("T")
 
 PORT = 2181
 ANSWER_S = 4.0  # kazoo keeps a request for as long as it has no connection
@@ -81,7 +79,7 @@ class ZooKeeperRegistry(Registry):
     async def withdraw(self, entry: RegistryEntry) -> None:
         await self._run(self._delete, f"{self._path}/{entry.node}")
 
-    async def _run(self, function: Callable[..., T], *args: object) -> T:
+    async def _run[T](self, function: Callable[..., T], *args: object) -> T:
         try:
             return await self._worker.run(function, *args)
         except KazooTimeoutError:

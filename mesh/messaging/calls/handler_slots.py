@@ -10,12 +10,12 @@ import asyncio
 import inspect
 from collections import deque
 from collections.abc import Callable
-from typing import Any, TypeAlias
+from typing import Any
 
 from gossamer.mesh.base.loggers import escaping_logger
 from gossamer.transport.identity import NodeId
 
-_Queue: TypeAlias = deque[asyncio.Future[None]]
+type _Queue = deque[asyncio.Future[None]]
 
 log = escaping_logger("gossamer")
 

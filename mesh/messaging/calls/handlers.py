@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable
 from contextvars import Context as Variables
 from functools import partial
 from math import inf
-from typing import Any, TypeAlias
+from typing import Any
 from weakref import WeakKeyDictionary
 
 from gossamer.mesh.base.dispatch import Handled
@@ -96,7 +96,7 @@ TIMEOUT_ADVICE = (
 )
 
 # A task, the capacity and the bytes that it takes, and its rank.
-_Run: TypeAlias = tuple[HandlerTask, Capacity, int, Rank]
+type _Run = tuple[HandlerTask, Capacity, int, Rank]
 
 
 class Handlers:

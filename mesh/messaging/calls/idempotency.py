@@ -31,7 +31,7 @@ EXTRA = 512  # bytes of memory that an answer costs beside its body
 ASKERS_MAX = 64  # requests that wait under one key; a further one is answered "busy"
 
 Slot: TypeAlias = tuple[NodeId, str, str]  # sender, handler ("" for messages), key
-Asker: TypeAlias = tuple[NodeId, int]  # a peer and the number of its request
+type Asker = tuple[NodeId, int]  # a peer and the number of its request
 
 
 def window_ns(scope: KeyScope | None) -> int:

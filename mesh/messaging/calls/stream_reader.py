@@ -38,7 +38,7 @@ ITEM_EXTRA = 64  # the credit that an item costs beside its body
 BEAT_S = 1.0  # between the heartbeats of a relayed stream
 SILENCE_S = 10.0  # without a message, after which a relayed stream is lost (an estimate)
 
-ItemsOf = Callable[[NodeId, Request | StreamOpen, Handler], AsyncGenerator[Any, None]]
+ItemsOf = Callable[[NodeId, Request | StreamOpen, Handler], AsyncGenerator[Any]]
 
 
 class _IncomingStream:
@@ -87,7 +87,7 @@ Begin = Callable[[ExitStack], tuple[bytes, int]]
 Take = Callable[[Any], Any]
 
 
-class Items(AsyncGenerator[Any, None]):
+class Items(AsyncGenerator[Any]):
     """A stream as the program reads it. It behaves like an async generator, except on cancellation.
 
     A cancelled read consumes nothing, and the next read continues. A real generator would end silently after a timeout,

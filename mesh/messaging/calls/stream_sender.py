@@ -109,7 +109,7 @@ class UploadStream(Handler):
         self.error = error
         return HandlerFault(FAILED, shortened(summary(error)))
 
-    async def _make(self, request: object) -> AsyncGenerator[Any, None]:
+    async def _make(self, request: object) -> AsyncGenerator[Any]:
         handling.set(self._cause)  # calls that the iterator makes continue the trace of the caller
         try:
             async for item in self._items:

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_left
-from typing import TypeAlias
 
 from gossamer.mesh.messaging.content.handler_tasks import SLICE_NS
 from gossamer.mesh.messaging.content.shares import Shares
@@ -20,7 +19,7 @@ from gossamer.transport.identity import NodeId
 from gossamer.transport.tasks import resolve_if_pending
 
 # A position, and the serial number of the admission. They differ only for a message that has overtaken others.
-Rank: TypeAlias = tuple[int, int]
+type Rank = tuple[int, int]
 
 
 class Turns:

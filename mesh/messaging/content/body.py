@@ -28,8 +28,6 @@ from gossamer.transport.codec import decode_value, encode_value
 from gossamer.transport.errors import ValueRefused
 from gossamer.transport.identity import NodeId
 
-T = TypeVar("T")
-
 SLICE_BODIES = 256  # bodies of a batch that are encoded without a pause
 DECODED_TOGETHER_MIN = 8  # fewer bodies are decoded faster one by one
 INVALID = object()
@@ -107,7 +105,7 @@ def body_as(value: Any, wanted: Any) -> Any:
         raise BodyRefused(error.rule) from None
 
 
-def answer_as(wanted: type[T], answer: Any, peer: NodeId, name: str) -> T:
+def answer_as[T](wanted: type[T], answer: Any, peer: NodeId, name: str) -> T:
     """Convert an answer to the type ``wanted``. Raises ``HandlerFailed``, which names the field that does not fit."""
     try:
         return body_as(answer, wanted)  # type: ignore[no-any-return]

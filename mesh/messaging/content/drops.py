@@ -4,18 +4,15 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from gossamer.mesh.protocol.facts import Dropped, Fact
 from gossamer.mesh.protocol.reasons import DropReason
 from gossamer.transport.base import SECOND, Env, Timer
 
-K = TypeVar("K", bound=str | bytes)
-
 REPORT_INTERVAL_NS = 1 * SECOND
 
 
-class Tally(Generic[K]):
+class Tally[K: str | bytes]:
     """Adds up counts by key, and passes each sum to ``report`` at most once a second."""
 
     def __init__(self, env: Env, report: Callable[[K, int], None]) -> None:

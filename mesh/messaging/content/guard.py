@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import lru_cache
-from typing import TypeAlias
 
 from gossamer.mesh.base.errors import AccessDenied
 from gossamer.mesh.protocol.facts import Fact, RightDenied
@@ -25,7 +24,7 @@ from gossamer.mesh.trust.trust import Invitee, Trust
 from gossamer.transport.base import SECOND, Env, Timer
 from gossamer.transport.identity import NodeId
 
-Who: TypeAlias = NodeId | str
+type Who = NodeId | str
 """The key of a member or a client, or the name under which a gateway or the page knows its caller."""
 
 CACHED_MAX = 4096  # decisions; the least recently used one is made again

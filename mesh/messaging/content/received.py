@@ -8,14 +8,12 @@ from contextlib import AbstractAsyncContextManager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Any, Generic, Literal, TypeAlias, TypeVar
+from typing import Any, Literal
 
 from gossamer.mesh.base.own_loop import running_task
 from gossamer.mesh.messaging.content.metadata import NOTHING, Context, Envelope, KeyScope, Trace, WithMetadata
 from gossamer.mesh.trust.principal import Principal
 from gossamer.transport.identity import NodeId, fingerprint
-
-T = TypeVar("T")
 
 
 class HandlerInput(WithMetadata):
@@ -30,7 +28,7 @@ class HandlerInput(WithMetadata):
 
 
 @dataclass(frozen=True, slots=True)
-class Message(HandlerInput, Generic[T]):
+class Message[T](HandlerInput):
     """A message from ``node.send`` or ``node.broadcast``. Annotate ``Message[Order]`` to get an ``Order`` as body.
 
     Only durable messages have an ``id``. It stays the same when the message is delivered again. That happens until a
@@ -69,7 +67,7 @@ class Message(HandlerInput, Generic[T]):
 
 
 @dataclass(frozen=True, slots=True)
-class Request(HandlerInput, Generic[T]):
+class Request[T](HandlerInput):
     """A request from ``node.request`` or ``node.stream``.
 
     ``deadline`` is the event loop time at which it times out, as ``asyncio.timeout_at`` expects it. It is infinite for
@@ -95,7 +93,7 @@ at_work: ContextVar[asyncio.Task[Any] | None] = ContextVar("gossamer.at_work", d
 key_scope: ContextVar[KeyScope | None] = ContextVar("gossamer.key_scope", default=None)
 """The task or client for which the running code makes its calls."""
 
-Follower: TypeAlias = Callable[[NodeId], AbstractAsyncContextManager[str]]
+type Follower = Callable[[NodeId], AbstractAsyncContextManager[str]]
 follower: ContextVar[Follower | None] = ContextVar("gossamer.follower", default=None)
 """Encloses each request of the running step of a task. It gets the receiver, and gives ``Context.task``."""
 

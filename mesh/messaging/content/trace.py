@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from random import Random
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 
 from gossamer.mesh.messaging.content.metadata import NOTHING, Context, Envelope, Trace, check_key
 from gossamer.mesh.messaging.content.received import Forwarded, handling, key_scope
@@ -21,7 +21,7 @@ class Arrived(Protocol):
     def context(self) -> Context: ...
 
 
-Cause: TypeAlias = Arrived | Trace | str | None
+type Cause = Arrived | Trace | str | None
 
 
 class TraceContexts:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TypeAlias
 
 from gossamer.mesh.base.callbacks import Callbacks
 from gossamer.mesh.base.dispatch import Handled
@@ -28,7 +27,7 @@ LATE_NS = SECOND // 20  # a timer that is later than this shows overload, which 
 REDIAL_NS = 10 * SECOND  # between dials of a member that was not reached; messages do not wait for these
 FAILED_MAX = 4096  # such members that are remembered; the oldest is forgotten first
 
-Peers: TypeAlias = Callable[[], Iterable[NodeId]]
+type Peers = Callable[[], Iterable[NodeId]]
 
 
 class LinkOnDemand:

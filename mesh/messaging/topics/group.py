@@ -10,11 +10,10 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from types import TracebackType
-from typing import Any, Generic
+from typing import Any
 
 from gossamer.crdt import Set
 from gossamer.mesh.base.errors import Closed, MeshError, SpaceReadOnly
-from gossamer.mesh.base.type_variables import Result
 from gossamer.mesh.messaging.topics.pattern import check_topic
 from gossamer.mesh.messaging.topics.subscription import Subscription, TopicMessage
 from gossamer.mesh.state.replica.watch import Watch
@@ -144,7 +143,7 @@ def _nodes(ids: Iterable[object]) -> list[NodeId]:
     return [NodeId(value) for value in ids if isinstance(value, bytes) and len(value) == KEY_BYTES]
 
 
-class Group(Generic[Result]):
+class Group[Result = Any]:
     """A named group of nodes, and the messages to it.
 
     ``async with node.group("cooks") as group:`` joins it for the block, and ``async for`` then reads its messages.

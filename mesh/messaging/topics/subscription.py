@@ -6,14 +6,13 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Sequence
 from types import TracebackType
-from typing import Annotated, Any, Generic
+from typing import Annotated, Any
 
 import msgspec
 
 from gossamer.mesh.base.bodies import as_type, check_type
 from gossamer.mesh.base.loggers import escaping_logger
 from gossamer.mesh.base.messages import ABOUT
-from gossamer.mesh.base.type_variables import Result
 from gossamer.mesh.messaging.content.body import INVALID, decode_bodies
 from gossamer.mesh.messaging.content.metadata import NOTHING, Context, WithMetadata, read_about
 from gossamer.mesh.messaging.topics.pattern import TOPIC_BYTES_MAX, Pattern
@@ -55,7 +54,7 @@ class Chunk(msgspec.Struct):
         return self.encoded_bytes + ENTRY_BYTES * len(self.items)
 
 
-class TopicMessage(WithMetadata, msgspec.Struct, Generic[Result], frozen=True, gc=False):
+class TopicMessage[Result = Any](WithMetadata, msgspec.Struct, frozen=True, gc=False):
     """A message on a topic. It has a trace if it was published inside a handler, or with a ``cause``."""
 
     topic: str
@@ -87,7 +86,7 @@ class TopicMessage(WithMetadata, msgspec.Struct, Generic[Result], frozen=True, g
         return f"TopicMessage({self.topic!r}, {self.body!r}, from {self.sender.short})"
 
 
-class Subscription(Generic[Result]):
+class Subscription[Result = Any]:
     """The messages of the topics that match a pattern.
 
         async with node.subscribe("orders.*") as messages:

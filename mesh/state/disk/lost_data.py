@@ -12,7 +12,6 @@ A place is the table and the key of a damaged record. Three kinds of places name
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TypeAlias
 
 from msgspec import Struct, msgpack
 
@@ -22,7 +21,7 @@ LOSSES = "losses"
 HOLES = "holes"
 SPARE = "spare"  # see ``mesh/state/base/records.py``
 
-Place: TypeAlias = tuple[str, bytes]
+type Place = tuple[str, bytes]
 WHOLE_FILE: Place = ("", b"")
 
 
@@ -37,7 +36,7 @@ class Loss(Struct, frozen=True, array_like=True):
     keys: tuple[str, ...] = ()  # only for holes: the tables and maps that have them
 
 
-Losses: TypeAlias = dict[Place, Loss]
+type Losses = dict[Place, Loss]
 
 
 def read_losses(disk: Records) -> Losses:

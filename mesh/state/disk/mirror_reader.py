@@ -5,7 +5,6 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
-from typing import TypeVar
 from weakref import WeakSet
 
 import msgspec
@@ -18,8 +17,6 @@ from gossamer.mesh.state.disk.fork_gate import WAIT_S
 from gossamer.mesh.state.disk.index_files import IndexFiles, intact_identity
 from gossamer.mesh.state.disk.mirror_token import map_token
 from gossamer.transport.system import at_fork
-
-T = TypeVar("T")
 
 IDLE_MAX = 8  # connections that a reader keeps; more threads at once open further ones
 FORK_POLL_S = 0.001
@@ -44,7 +41,7 @@ class MirrorReader:
         with _OPENING:
             _READERS.add(self)
 
-    def read(self, work: Callable[[Connection, Catalog], T], is_short: bool = False) -> T:
+    def read[T](self, work: Callable[[Connection, Catalog], T], is_short: bool = False) -> T:
         """Return the result of ``work`` on one state of the space, which has all writes so far.
 
         Short work needs no transaction, since it is cheaper to repeat after a commit. Raises ``NotCurrent``.
@@ -76,7 +73,7 @@ class MirrorReader:
             if connection in self._connections:
                 self._give_back(connection)
 
-    def _in_transaction(self, connection: Connection, work: Callable[[Connection, Catalog], T]) -> T:
+    def _in_transaction[T](self, connection: Connection, work: Callable[[Connection, Catalog], T]) -> T:
         token = self._token[:]
         known = self._known
         try:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import Annotated, Any, NamedTuple, TypeVar
+from typing import Annotated, Any, NamedTuple
 
 import msgspec
 
@@ -32,9 +32,6 @@ HOLDS = "holds"  # followed by a stream. The value is a ``HolderEntry``
 ENDED = "ended"  # followed by a log id and a stream: that log's last sequence number, once its writer has no copy
 READS = "reads"  # followed by a pattern of topics. The value is true
 OUTSTANDING = "owes"  # followed by a log id and a subscriber: the range of messages that it has not acknowledged
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 
 class HolderEntry(NamedTuple):
@@ -153,7 +150,7 @@ def _convert_or_none(kind: Any, value: object) -> Any:
         return None
 
 
-def _put(index: dict[str, dict[K, V]], name: str, key: K, value: V | None) -> bool:
+def _put[K, V](index: dict[str, dict[K, V]], name: str, key: K, value: V | None) -> bool:
     """Set ``index[name][key]``, or delete it for ``None``. Returns whether the index has changed."""
     if index.get(name, {}).get(key) == value:
         return False

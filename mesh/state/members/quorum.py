@@ -23,7 +23,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterable
 from functools import lru_cache
 from itertools import chain, repeat
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from msgspec import Struct, structs
 
@@ -38,7 +38,7 @@ from gossamer.transport.base import SECOND, KeyRange, Put, Timer
 from gossamer.transport.identity import NodeId
 from gossamer.transport.upkeep import UpkeepCall
 
-Level: TypeAlias = Literal["one", "quorum", "all"]
+type Level = Literal["one", "quorum", "all"]
 LEVELS = ("one", "quorum", "all")  # for ``confirm``: one other member, a majority including this node, all members
 REMEMBERED_MAX = 4096  # members known only from disk or from reports; a dishonest member can invent any number
 STORE_EVERY_NS = 60 * SECOND  # how often the absences are stored

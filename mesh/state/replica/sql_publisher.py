@@ -16,7 +16,6 @@ import sqlite3
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import TypeVar
 
 import msgspec
 
@@ -38,8 +37,6 @@ from gossamer.mesh.state.replica.model.state import SpaceState
 from gossamer.mesh.state.replica.writing.writer import LogWriter
 from gossamer.transport.base import MILLISECOND, SECOND, StorageFault, Thread, Timer
 from gossamer.transport.offload import offloaded
-
-T = TypeVar("T")
 
 PAUSE_NS = 20 * MILLISECOND  # before work that no caller waits for, and between two tries for the lock
 POLL_NS = MILLISECOND  # between two tries while a caller waits
@@ -140,7 +137,7 @@ class SqlPublisher:
         if self._published < version:
             self._clear_tokens()
 
-    async def read(self, work: Callable[[Connection], T]) -> T:
+    async def read[T](self, work: Callable[[Connection], T]) -> T:
         """Return the result of ``work`` on a readable database, from a thread. Raises like ``share``."""
         self._waiting += 1
         try:
@@ -318,7 +315,7 @@ class SqlPublisher:
         if self._renews_notes:
             yield lambda: self._connection().execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
 
-    def _on_thread(self, job: object, work: Callable[[Connection], T]) -> T:
+    def _on_thread[T](self, job: object, work: Callable[[Connection], T]) -> T:
         with self._file.lock, GATE:
             if self._job is not job:
                 raise Closed(f"the SQL file of the space {self._state.title!r}")

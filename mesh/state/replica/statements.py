@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from functools import cache, partial
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.marks import is_reserved
@@ -47,7 +47,6 @@ if TYPE_CHECKING:
     from gossamer.crdt.tables.table_reader import Overlay
     from gossamer.mesh.state.disk.sqlite_copy import CopyPlan
 
-T = TypeVar("T")
 
 THREADS_MAX = 5  # statements of one space that run at once; further ones wait
 REPEATS_MAX = 4  # of those, repeated runs of live queries, so that ``sql`` does not wait behind all of them
@@ -234,7 +233,7 @@ class Statements:
 
     async def read_copy(
         self, opened: Mapping[str, TableModel]
-    ) -> AsyncGenerator[CopyPlan | tuple[str, list[tuple[Cell, ...]]], None]:
+    ) -> AsyncGenerator[CopyPlan | tuple[str, list[tuple[Cell, ...]]]]:
         """For a client that has ``opened`` these tables: yield the plan of a copy, and then its rows in batches."""
         from gossamer.crdt.mirror.statement import MirrorClosed, MirrorDamaged
         from gossamer.crdt.mirror.statement_run import read_table
@@ -318,7 +317,7 @@ class Statements:
 
     # -- steps of both -------------------------------------------------------------------------------------------------
 
-    async def _retry_after_damage(self, attempt: Callable[[], Awaitable[T]]) -> T:
+    async def _retry_after_damage[T](self, attempt: Callable[[], Awaitable[T]]) -> T:
         from gossamer.crdt.mirror.statement import MirrorClosed, MirrorDamaged
 
         was_damaged = False
@@ -426,7 +425,9 @@ class Statements:
 
     # -- its thread ----------------------------------------------------------------------------------------------------
 
-    async def _in_thread(self, job: _Job, work: Callable[[], T], keep: Callable[[Snapshot], None] | None = None) -> T:
+    async def _in_thread[T](
+        self, job: _Job, work: Callable[[], T], keep: Callable[[Snapshot], None] | None = None
+    ) -> T:
         """Run ``work`` in the slot that the caller has taken. After a success, ``keep`` gets the job's snapshot."""
 
         def gated() -> T:

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
-from typing import IO, Any, TypeVar
+from typing import IO, Any
 
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.test_up import gossamer
@@ -18,8 +18,6 @@ from tests.test_docs import environment
 SHOP = str(Path(__file__).with_name("shop.py"))
 LONG = "3600"  # a grace period that no test outlasts
 POLL_S = 0.05
-
-T = TypeVar("T")
 
 
 class Nodes(ExitStack):
@@ -99,7 +97,7 @@ def read_until(process: subprocess.Popen[str], wanted: str) -> str:
     return next(line for line in process.stdout if wanted in line)
 
 
-def until(probe: Callable[[], T | None]) -> T:
+def until[T](probe: Callable[[], T | None]) -> T:
     """The first true result of ``probe``."""
     for _ in range(int(NEVER_S / POLL_S)):
         if found := probe():

@@ -31,7 +31,7 @@ class Customer(Base):
     visits: Mapped[int] = mapped_column(default=0, index=True)
     since: Mapped[datetime] = mapped_column(server_default=sa.func.now())
     details: Mapped[dict | None] = mapped_column(sa.JSON)
-    sales: Mapped[list["Sale"]] = relationship(cascade="all, delete-orphan")
+    sales: Mapped[list[Sale]] = relationship(cascade="all, delete-orphan")
 
 
 class Sale(Base):

@@ -14,7 +14,7 @@ has_ended = asyncio.Event()
 
 
 @agent.capability("write")
-async def write(text: str) -> AsyncGenerator[str, None]:
+async def write(text: str) -> AsyncGenerator[str]:
     try:
         yield text
         await asyncio.Event().wait()

@@ -14,7 +14,7 @@ is_followed = asyncio.Event()
 
 
 @agent.capability("write")
-async def write(text: str) -> AsyncGenerator[str, None]:
+async def write(text: str) -> AsyncGenerator[str]:
     await is_followed.wait()
     yield text
 

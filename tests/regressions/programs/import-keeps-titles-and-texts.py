@@ -17,7 +17,7 @@ class Day:
     visitors: int = 0
 
 
-def gossamer(*words: str) -> "subprocess.CompletedProcess[str]":
+def gossamer(*words: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, "-m", "gossamer", *words, "--data", "data"], capture_output=True, text=True)
 
 

@@ -16,7 +16,7 @@ class Day:
     note: str = ""
 
 
-def gossamer(*words: str) -> "subprocess.CompletedProcess[str]":
+def gossamer(*words: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, "-m", "gossamer", *words, "--data", "data"], capture_output=True, text=True)
 
 

@@ -13,7 +13,7 @@ messages = []
 
 
 @agent.capability("write")
-async def write() -> AsyncGenerator[str, None]:
+async def write() -> AsyncGenerator[str]:
     yield "hello "
     await asyncio.sleep(5.5)
     yield "world"

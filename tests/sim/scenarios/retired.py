@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from gossamer.mesh.base.state_config import StateConfig
 from gossamer.mesh.core.config import NodeConfig
 from gossamer.mesh.protocol.facts import Fact, LogRenewed, WritesLost, WritesRefused
@@ -12,10 +10,8 @@ from gossamer.sim.node import SimNode
 from gossamer.sim.scenario import scenario
 from gossamer.sim.world import World
 
-Kind = TypeVar("Kind", bound=Fact)
 
-
-def hear(node: SimNode, kind: type[Kind]) -> list[Kind]:
+def hear[Kind: Fact](node: SimNode, kind: type[Kind]) -> list[Kind]:
     """Return a list that collects the facts of this kind which the node reports from now on."""
     heard: list[Kind] = []
     node.node.observe(lambda fact: heard.append(fact) if isinstance(fact, kind) else None)

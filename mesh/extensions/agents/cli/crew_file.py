@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import tomllib
 from pathlib import Path
-from typing import Annotated, Any, Literal, TypeVar, get_args, get_origin
+from typing import Annotated, Any, Literal, get_args, get_origin
 
 import msgspec
 from msgspec import Meta
@@ -15,8 +15,6 @@ from gossamer.mesh.cli.input.text_files import text_of
 from gossamer.mesh.cli.output.printer import complain
 from gossamer.mesh.control.errors import Misused
 from gossamer.mesh.extensions.agents.records import check_word
-
-S = TypeVar("S", bound=msgspec.Struct)
 
 _EXAMPLES = {
     "agents": '[agents.worker] and below it file = "worker.py"', "namespace": 'namespace = "shop"',
@@ -114,7 +112,7 @@ def _warn_of_unused_keys(crew: Crew, path: Path) -> None:
         complain(text, 'write topology = "layers"')
 
 
-def _convert(table: dict[str, Any], kind: type[S], place: str) -> S:
+def _convert[S: msgspec.Struct](table: dict[str, Any], kind: type[S], place: str) -> S:
     """Convert a table key by key, so that an error has the key and its valid values."""
     fields = {each.name: each for each in msgspec.structs.fields(kind)}
     for key, value in table.items():

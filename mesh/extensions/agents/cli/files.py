@@ -7,7 +7,7 @@ import stat
 import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -17,13 +17,12 @@ from gossamer.mesh.control.errors import Misused
 if TYPE_CHECKING:
     from gossamer.mesh.extensions.agents.cli.arguments import Input
 
-F = TypeVar("F", bound=Callable[..., Any])
 
 STDIN = "-"
 FILE_BYTES_MAX = 8 << 20  # arguments have at most 4 MiB, and UTF-16 takes twice as much
 
 
-def value_parameters(function: F) -> F:
+def value_parameters[F: Callable[..., Any]](function: F) -> F:
     """Add VALUE, which may be several words, and ``--file``."""
     function = click.option(
         "--file", "-f", "files", metavar="[NAME=]FILE", multiple=True,

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal
 
 from gossamer.mesh.cli.input.spelling import choices, nearest
 from gossamer.mesh.extensions.agents.cli.schemas import Expected
 
-Kind: TypeAlias = Literal["tasks", "capabilities"]
+type Kind = Literal["tasks", "capabilities"]
 
 _OTHER: dict[Kind, tuple[Kind, str]] = {
     "tasks": ("capabilities", "this name is a capability: use `gossamer call`"),

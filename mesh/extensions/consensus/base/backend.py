@@ -187,7 +187,7 @@ class Backend(ABC):
         with a lease that does not exist; these change nothing."""
 
     @abstractmethod
-    def watch(self, keys: Range, after: int, *, timeout: float) -> AsyncGenerator[Changes, None]:
+    def watch(self, keys: Range, after: int, *, timeout: float) -> AsyncGenerator[Changes]:
         """Every change with a revision above ``after``, once and in order, also when voters fail. It never ends.
 
         It buffers a bounded amount for a slow reader, and raises ``Compacted`` if the next change is no longer kept.

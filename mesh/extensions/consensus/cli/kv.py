@@ -11,7 +11,7 @@ from typing import Any
 import click
 
 from gossamer.mesh.cli.input.group import Command
-from gossamer.mesh.cli.input.options import F, Seconds, node_options
+from gossamer.mesh.cli.input.options import Seconds, node_options
 from gossamer.mesh.cli.output.printer import Output
 from gossamer.mesh.cli.output.values import parse, show, show_lines
 
@@ -25,7 +25,7 @@ _version_option = click.option(
 )  # fmt: skip
 
 
-def _subcommand(name: str) -> Callable[[F], click.Command]:
+def _subcommand[F: Callable[..., Any]](name: str) -> Callable[[F], click.Command]:
     def decorate(function: F) -> click.Command:
         store = click.option("--store", default="main", show_default=True, help="The name in node.kv(NAME).")
         timeout = click.option(

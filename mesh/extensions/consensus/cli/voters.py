@@ -10,7 +10,7 @@ import click
 
 from gossamer.mesh.cli.commands.dangers import ask_dangerous, dry_run_option, yes_option
 from gossamer.mesh.cli.input.group import Command
-from gossamer.mesh.cli.input.options import F, client_of, node_options
+from gossamer.mesh.cli.input.options import client_of, node_options
 from gossamer.mesh.cli.output.printer import Output
 
 ANSWER_S = 10.0  # beyond the node's own limit, so that its error comes first
@@ -19,7 +19,7 @@ voters = click.Group("voters", help="Bootstrap and change the Raft group, which 
 voters.command_class = Command
 
 
-def _change(function: F) -> click.Command:
+def _change[F: Callable[..., Any]](function: F) -> click.Command:
     timeout: Callable[[F], F] = click.option(
         "--timeout", type=click.FloatRange(0.001, 86_400), default=30.0, show_default=True, help="In seconds."
     )

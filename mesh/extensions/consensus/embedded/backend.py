@@ -52,7 +52,7 @@ class EmbeddedBackend(Backend):
         raw = await self._group.propose(encode(Transact(transaction)), what="a write", timeout=timeout)
         return decode_result(raw, Outcome)
 
-    async def watch(self, keys: Range, after: int, *, timeout: float) -> AsyncGenerator[Changes, None]:
+    async def watch(self, keys: Range, after: int, *, timeout: float) -> AsyncGenerator[Changes]:
         while True:
             try:
                 changes = await self._poll(Watch(keys, after), timeout)

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Literal, TypeAlias, TypeVar
+from typing import Literal, TypeAlias
 
 import msgspec
 from msgspec import Struct
 
 from gossamer.mesh.extensions.consensus.base.backend import Range, Transaction, refused
 from gossamer.mesh.extensions.consensus.base.errors import Compacted, ConsensusFull, ConsensusRefused, LeaseLost
-
-T = TypeVar("T")
 
 encode = msgspec.msgpack.Encoder().encode
 
@@ -106,7 +104,7 @@ def encode_result(result: object) -> bytes:
     return (b"\1" if isinstance(result, Refusal) else b"\0") + encode(result)
 
 
-def decode_result(raw: bytes, kind: type[T]) -> T:
+def decode_result[T](raw: bytes, kind: type[T]) -> T:
     """The reverse of ``encode_result``. Raises the error of a ``Refusal``."""
     if raw[0]:
         raise msgspec.msgpack.decode(raw[1:], type=Refusal).error()

@@ -165,7 +165,7 @@ class EtcdBackend(Backend):
             sum(each.response_delete_range.deleted for each in results if each.response_delete_range is not None),
         )
 
-    async def watch(self, keys: Range, after: int, *, timeout: float) -> AsyncGenerator[Changes, None]:
+    async def watch(self, keys: Range, after: int, *, timeout: float) -> AsyncGenerator[Changes]:
         if self._watches >= WATCHES_MAX:
             raise ConsensusFull(
                 f"a node can have at most {WATCHES_MAX} watches and waiters on etcd",

@@ -7,16 +7,13 @@ import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 from gossamer.mesh.extensions.consensus.base.errors import ConsensusRefused, NoQuorum, no_quorum
 from gossamer.mesh.extensions.consensus.etcd.connection import Connections
 from gossamer.mesh.extensions.consensus.etcd.credentials import password
 from gossamer.mesh.extensions.consensus.etcd.messages import Cause, Failure, Reply, TokenReply
 from gossamer.mesh.extensions.consensus.etcd.url import EtcdUrl
-
-T = TypeVar("T")
-R = TypeVar("R", bound=Reply)
 
 REQUESTS_MAX = 128  # at once, each on its own connection; further ones wait within their timeout
 PATIENCE_S = 1.0  # then the next member is asked; it doubles with each round. etcd's election timeout
@@ -65,7 +62,7 @@ class Cluster:
         self._login = asyncio.Lock()
         self._token: str | None = None if url.server.user else ""  # None: log in first
 
-    async def run(self, call: Call, attempt: Callable[[Member, str], Awaitable[T]]) -> T:
+    async def run[T](self, call: Call, attempt: Callable[[Member, str], Awaitable[T]]) -> T:
         """Repeat ``attempt`` with a member and a token until it succeeds, unless ``call.is_writing``.
 
         Raises ``NoQuorum`` within the timeout, ``ConsensusRefused``, and a ``Failure`` that the caller has to explain.
@@ -76,7 +73,7 @@ class Cluster:
                 return await self._repeat(call, attempt)
         raise await self._no_quorum(call, survey_s * 0.8)
 
-    async def _repeat(self, call: Call, attempt: Callable[[Member, str], Awaitable[T]]) -> T:
+    async def _repeat[T](self, call: Call, attempt: Callable[[Member, str], Awaitable[T]]) -> T:
         patience_s = min(PATIENCE_S, call.timeout / len(self._members))
         while True:
             unusable = set()
@@ -145,7 +142,7 @@ class Cluster:
                     self._token = ""
             return self._token
 
-    async def post(self, member: Member, token: str, path: str, body: Any, kind: type[R]) -> R:
+    async def post[R: Reply](self, member: Member, token: str, path: str, body: Any, kind: type[R]) -> R:
         """A request that etcd answers only with a majority."""
         reply = await self.connections.post(member.address, path, body, token, kind)
         member.confirmed_at = asyncio.get_running_loop().time()
@@ -166,7 +163,7 @@ class Cluster:
                 if member.confirmed_at < since:
                     await self.term(member, token)
 
-    async def write(self, call: Call, member: Member, token: str, path: str, body: Any, kind: type[R]) -> R:
+    async def write[R: Reply](self, call: Call, member: Member, token: str, path: str, body: Any, kind: type[R]) -> R:
         """Send a write that must not be repeated.
 
         A read finds a member with a majority first, because a read can be repeated. So a write is in doubt only if a

@@ -7,7 +7,7 @@ import socket
 import ssl
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import aclosing, asynccontextmanager, contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 import aiohttp
 import msgspec
@@ -17,8 +17,6 @@ from gossamer.mesh.extensions.consensus.base.errors import ConsensusRefused
 from gossamer.mesh.extensions.consensus.etcd.credentials import Certificates
 from gossamer.mesh.extensions.consensus.etcd.messages import Cause, Failure, Line, Reply
 from gossamer.mesh.extensions.consensus.etcd.url import EtcdUrl
-
-R = TypeVar("R", bound=Reply)
 
 LINE_BYTES_MAX = 64 << 20  # a transaction may read 128 of the largest values, which are a third larger in base64
 ERROR_BYTES_MAX = 4096
@@ -44,7 +42,7 @@ class Connections:
         if self._session is not None:
             await self._session.close()
 
-    async def post(self, address: str, path: str, body: Any, token: str, kind: type[R]) -> R:
+    async def post[R: Reply](self, address: str, path: str, body: Any, token: str, kind: type[R]) -> R:
         """The answer to a request."""
         async with self._answer(address, path, body, token) as chunks:
             raw = bytearray()
@@ -53,7 +51,9 @@ class Connections:
                 _check_size(raw)
             return self._checked(address, msgspec.json.decode(raw, type=kind, strict=False))
 
-    async def stream(self, address: str, path: str, body: Any, token: str, kind: type[R]) -> AsyncGenerator[R, None]:
+    async def stream[R: Reply](
+        self, address: str, path: str, body: Any, token: str, kind: type[R]
+    ) -> AsyncGenerator[R]:
         """The answers to a request that has several. It ends only with an error, and reads as fast as its caller."""
         line_type: Any = Line[kind]  # type: ignore[valid-type]
         async with self._answer(address, path, body, token) as chunks:
@@ -70,7 +70,7 @@ class Connections:
                         yield self._checked(address, line.result)
         raise Failure(Cause.UNKNOWN, "connection closed")
 
-    async def first(self, address: str, path: str, body: Any, token: str, kind: type[R]) -> R:
+    async def first[R: Reply](self, address: str, path: str, body: Any, token: str, kind: type[R]) -> R:
         """The first answer of ``stream``."""
         async with aclosing(self.stream(address, path, body, token, kind)) as replies:
             return await anext(replies)
@@ -114,7 +114,7 @@ class Connections:
             allow_redirects=False,  # the password goes only where the URL points
         )
 
-    def _checked(self, address: str, reply: R) -> R:
+    def _checked[R: Reply](self, address: str, reply: R) -> R:
         """Reject a response from another cluster than the earlier ones: two clusters would each grant the same lock."""
         self._answered.add(address)
         self._cluster = self._cluster or (reply.header.cluster_id, address)

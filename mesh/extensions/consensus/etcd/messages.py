@@ -8,11 +8,9 @@ Source  etcd's rpc.proto, and ``rpctypes/error.go`` for the texts, which etcd's 
 from __future__ import annotations
 
 from enum import Enum, auto
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from msgspec import Struct, field
-
-T = TypeVar("T")
 
 
 class Header(Struct):
@@ -89,7 +87,7 @@ class WatchReply(Reply):
     events: list[WatchEvent] = []
 
 
-class Line(Struct, Generic[T]):
+class Line[T](Struct):
     """One answer in a stream, or an error. The place of an error's text differs among versions of etcd."""
 
     result: T | None = None

@@ -5,19 +5,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
-from typing import TypeAlias
 
 from gossamer.mesh.extensions.consensus.base.backend import Changes, Event, Range
 from gossamer.mesh.extensions.consensus.base.errors import Compacted
 from gossamer.mesh.extensions.consensus.etcd.cluster import FRESH_S, PATIENCE_S, PAUSE_S, Call, Cluster, Member
 from gossamer.mesh.extensions.consensus.etcd.messages import Cause, Failure, KeyValue, RangeReply, WatchReply
 
-Replies: TypeAlias = AsyncGenerator[WatchReply, None]
+type Replies = AsyncGenerator[WatchReply]
 
 
-async def watch(
-    cluster: Cluster, prefix: bytes, keys: Range, after: int, timeout: float
-) -> AsyncGenerator[Changes, None]:
+async def watch(cluster: Cluster, prefix: bytes, keys: Range, after: int, timeout: float) -> AsyncGenerator[Changes]:
     """As ``Backend.watch``."""
 
     async def create(member: Member, token: str, start: int) -> tuple[Replies, int]:

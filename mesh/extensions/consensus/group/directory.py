@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from contextlib import suppress
 from hashlib import blake2b
-from typing import TypeVar
 
 from msgspec import DecodeError, msgpack
 
@@ -20,7 +19,6 @@ from gossamer.mesh.extensions.consensus.group.disk import LOST, REJOINS
 from gossamer.mesh.extensions.consensus.group.machine import GENERATION_BITS, GENERATION_STEP
 from gossamer.mesh.extensions.consensus.group.wire import Charter, Report, Roster, node_of
 
-T = TypeVar("T")
 NO_ROSTER = Roster(0, (), (), {})
 EPOCH_S = 1_735_689_600  # 2025-01-01 UTC
 CLOCK_MAX_S = 2**GENERATION_BITS - 2**16 * GENERATION_STEP  # in 2092; a later time is ignored, so that steps remain
@@ -66,7 +64,7 @@ class Directory:
                             self.space.map(name)[key] = msgpack.encode(entry)
         return self.space is not dropped
 
-    def _decoded(self, name: str, kind: type[T]) -> dict[str, T]:
+    def _decoded[T](self, name: str, kind: type[T]) -> dict[str, T]:
         found = {}
         values = self.space.get(name)
         for key, raw in sorted(values.items()) if isinstance(values, dict) else ():

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import DecodeError, msgpack, structs
 
@@ -37,7 +37,6 @@ from gossamer.mesh.protocol.facts import PeerMisbehaved
 from gossamer.transport.identity import NodeId
 from gossamer.transport.upkeep import Upkeep
 
-T = TypeVar("T")
 TRANSFER_S = 2.0  # a node that stops waits at most this long for another leader
 QUIET_S = 0.1  # before that, it waits for such a pause between writes
 LINGER_S = 0.5  # the longest wait for that pause
@@ -229,7 +228,7 @@ class Group:
         term, index = restored.report().last if (restored := self._restored) else (0, 0)
         return Report(group, problem=REJOINS, last=(0, term << INDEX_BITS | index))
 
-    async def _ask(self, node: NodeId, request: wire.Request, kind: type[T], timeout: float) -> T | None:
+    async def _ask[T](self, node: NodeId, request: wire.Request, kind: type[T], timeout: float) -> T | None:
         """The answer of a member, or None if there is none in time."""
         if self._is_closed:
             raise Closed("a request to the voters")

@@ -7,7 +7,7 @@ import builtins
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Literal, Protocol, TypeVar
+from typing import Literal, Protocol
 
 from gossamer.mesh.base.dangers import Danger
 from gossamer.mesh.base.durations import to_seconds
@@ -22,7 +22,6 @@ from gossamer.mesh.extensions.consensus.group.status import Voter, VoterGroup
 from gossamer.mesh.extensions.consensus.group.wire import Report, Roster, node_of
 from gossamer.transport.identity import NodeId
 
-T = TypeVar("T")
 VOTERS_MAX = 9  # each further voter makes every write more expensive
 CHANGE_S = 30.0
 ASK_S = 1.0  # for the answer of one member
@@ -32,7 +31,7 @@ AGAIN_S = 0.05
 class Ask(Protocol):
     """Sends a request to a member. None: it did not answer."""
 
-    async def __call__(self, node: NodeId, request: wire.Request, kind: type[T], timeout: float) -> T | None: ...
+    async def __call__[T](self, node: NodeId, request: wire.Request, kind: type[T], timeout: float) -> T | None: ...
 
 
 class Survey:

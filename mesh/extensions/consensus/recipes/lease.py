@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
 from random import Random
-from typing import Any, TypeAlias
+from typing import Any
 
 from gossamer.mesh.base.blocks import Block, open_blocks
 from gossamer.mesh.base.durations import to_seconds
@@ -34,7 +34,7 @@ CLOSE_S = 2.0  # how long a stop waits for releases; leases that are left expire
 ENDED = "it has expired, or was ended by an eviction or a recovery"
 GAP = "it ended while its task was interrupted, so what the block has read may be out of date"
 
-Write: TypeAlias = Callable[[], Awaitable[Outcome]]
+type Write = Callable[[], Awaitable[Outcome]]
 
 
 class LostEvent(asyncio.Event):

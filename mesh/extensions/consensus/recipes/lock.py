@@ -10,13 +10,12 @@ from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
-from typing import Any, Generic, Protocol, TypeVar, overload
+from typing import Any, Protocol, overload
 
 from gossamer.mesh.base.blocks import Block, enter_block, open_blocks
 from gossamer.mesh.base.durations import seconds
 from gossamer.mesh.base.errors import Closed, MeshError
 from gossamer.mesh.base.loggers import escaping_logger
-from gossamer.mesh.base.type_variables import Result
 from gossamer.mesh.base.waits import retry
 from gossamer.mesh.core.interruptions import take
 from gossamer.mesh.extensions.consensus.base.backend import (
@@ -50,7 +49,6 @@ TRIES_MAX = 5  # leases in a row that expire before their first renewal; then th
 STEP_MIN_S = 1.0  # a request to the voters gets this long, however little of the caller's timeout is left
 OUTAGE_AGAIN_S = 0.5  # between the requests of a caller that waits through an outage
 
-T = TypeVar("T")
 
 log = escaping_logger("gossamer")
 
@@ -62,7 +60,7 @@ class Work(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Holder(Generic[Result]):
+class Holder[Result = Any]:
     """A caller that holds a lock, or waits for it. ``name`` is that of its node or client, ``token`` is its fencing
     token, and ``value`` is what it has passed."""
 
@@ -278,7 +276,7 @@ class Lock:
         return Holder(name, entry.created, decode_value(self.name, value, Any if returns is None else returns))
 
     @overload
-    async def queue(self, *, returns: type[T]) -> list[Holder[T]]: ...
+    async def queue[T](self, *, returns: type[T]) -> list[Holder[T]]: ...
     @overload
     async def queue(self, *, returns: Any = None) -> list[Holder]: ...
     async def queue(self, *, returns: Any = None) -> list[Holder]:
@@ -287,7 +285,7 @@ class Lock:
         return [self._holder(entry, returns) for entry in queue]
 
     @overload
-    async def holder(self, *, returns: type[T]) -> Holder[T] | None: ...
+    async def holder[T](self, *, returns: type[T]) -> Holder[T] | None: ...
     @overload
     async def holder(self, *, returns: Any = None) -> Holder | None: ...
     async def holder(self, *, returns: Any = None) -> Holder | None:
@@ -313,10 +311,10 @@ class Lock:
         return False
 
     @overload
-    def watch(self, *, returns: type[T]) -> AsyncGenerator[Holder[T] | None, None]: ...
+    def watch[T](self, *, returns: type[T]) -> AsyncGenerator[Holder[T] | None]: ...
     @overload
-    def watch(self, *, returns: Any = None) -> AsyncGenerator[Holder | None, None]: ...
-    async def watch(self, *, returns: Any = None) -> AsyncGenerator[Holder | None, None]:
+    def watch(self, *, returns: Any = None) -> AsyncGenerator[Holder | None]: ...
+    async def watch(self, *, returns: Any = None) -> AsyncGenerator[Holder | None]:
         """The current holder, and then each new one. A slow reader skips to the latest. See ``holder``."""
         shown = -1
         while True:
@@ -331,7 +329,7 @@ class Lock:
         return f"<Lock {self.name!r}>"
 
 
-async def _through_outages(service: Service, claim: Claim, step: Callable[[], Awaitable[T]]) -> T:
+async def _through_outages[T](service: Service, claim: Claim, step: Callable[[], Awaitable[T]]) -> T:
     """Repeat ``step`` until a majority answers. Raises ``LeaseLost`` if ``claim`` ends meanwhile."""
     is_logged = False
     while True:

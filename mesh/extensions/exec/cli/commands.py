@@ -6,7 +6,7 @@ import os
 import shlex
 import sys
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -15,7 +15,7 @@ import click
 
 from gossamer.mesh.base.escaping import escape, escape_lines
 from gossamer.mesh.cli.input.group import Command
-from gossamer.mesh.cli.input.options import F, PathName, client_of, node_options
+from gossamer.mesh.cli.input.options import PathName, client_of, node_options
 from gossamer.mesh.cli.output.printer import Output, complain, discard_output, say
 from gossamer.mesh.cli.output.progress import ProgressLine
 from gossamer.mesh.control.errors import ControlError, Misused
@@ -57,7 +57,7 @@ def _failing_at_a_closed_pipe() -> Iterator[None]:
         raise ControlError("the job was ended, since its output was closed", "write that to a file first") from None
 
 
-def _job_options(function: F) -> F:
+def _job_options[F: Callable[..., Any]](function: F) -> F:
     function = click.option(
         "--send", metavar="FILE", multiple=True, help="Put this file or directory beside the command. May be repeated."
     )(function)

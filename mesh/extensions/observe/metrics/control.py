@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from contextlib import suppress
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import msgspec
 from msgspec import Meta
@@ -22,7 +22,6 @@ ANSWER_S = 2.0  # a member that takes longer is listed as missing
 ALL_ANSWERS_S = 5.0  # and so are all that have not answered by then
 ASKED_AT_ONCE = 64
 
-T = TypeVar("T")
 Figure = Annotated[float, Meta(ge=0, le=sys.float_info.max)]  # JSON has no NaN and no infinity
 Whole = Annotated[int, Meta(ge=0, le=2**53)]
 Points = Annotated[list[Figure | None], Meta(max_length=POINTS_MAX)]
@@ -88,7 +87,7 @@ class AgentMetrics(ControlQuery, frozen=True, tag="agent-metrics"):
         return {"members": members, "missing": missing}
 
 
-async def _ask_members(
+async def _ask_members[T](
     context: Context, name: str, body: Any, returns: type[T]
 ) -> tuple[list[tuple[Peer, T, int]], list[str]]:
     """Each member with its answer and the time at which that arrived, and the names of those without a valid answer:

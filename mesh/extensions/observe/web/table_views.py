@@ -42,7 +42,7 @@ TABLES_MAX = 1000
 ROWS_IN_ONE_TURN = 25
 
 Offset: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 53)]
-Shown: TypeAlias = tuple[str, dict[str, Any]]  # the id of a record, and its shortened fields
+type Shown = tuple[str, dict[str, Any]]  # the id of a record, and its shortened fields
 
 
 class SpaceTables(SpaceQuery, frozen=True, tag="space-tables"):
@@ -145,7 +145,7 @@ async def _index_of(space: Space, table: str, given: TableModel | None) -> Index
     return rows.index()
 
 
-async def _batches_of(doc: Document, table: str) -> AsyncGenerator[list[tuple[str, Any]], None]:
+async def _batches_of(doc: Document, table: str) -> AsyncGenerator[list[tuple[str, Any]]]:
     """Yield the ids and plain values of a table's records in order, a few in each turn of the event loop."""
     ids = ids_in(doc, table)
     while some := list(islice(ids, ROWS_IN_ONE_TURN)):

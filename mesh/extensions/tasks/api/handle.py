@@ -10,14 +10,13 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
-from typing import Any, Generic, Literal, Protocol, TypeAlias, TypeVar, overload
+from typing import Any, Literal, Protocol, overload
 
 from msgspec import Raw, structs
 
 from gossamer.mesh.base.durations import seconds
 from gossamer.mesh.base.errors import Closed, MeshError
 from gossamer.mesh.base.loggers import escaping_logger
-from gossamer.mesh.base.type_variables import Result
 from gossamer.mesh.core.extension import Spawn
 from gossamer.mesh.extensions.agents.results import as_type
 from gossamer.mesh.extensions.agents.waiting import without_slot
@@ -46,8 +45,6 @@ from gossamer.mesh.extensions.tasks.journal.submission import check_faithful, ch
 from gossamer.mesh.extensions.tasks.journal.wire import id_of
 from gossamer.mesh.messaging.content.part import is_parts
 
-T = TypeVar("T")
-
 PATIENCE_S = 30.0  # how long a caller that waits for a task keeps trying while its keepers are unreachable
 RETRY_S = 0.5  # the pause between those tries
 POLL_S = 1.0  # guess: the time to ask the keepers once, which ``result`` takes also with a shorter timeout
@@ -56,7 +53,7 @@ BY_CHARS_MAX = 200
 FIRM_S = 60.0  # how long ``result`` waits for a provisional end to become firm
 RELAY_S = 2.0  # guess: how long ``answer`` waits for a parent to learn that the question of its child is closed
 
-OnRead: TypeAlias = Callable[[Status, Source], Awaitable[None]]
+type OnRead = Callable[[Status, Source], Awaitable[None]]
 
 log = escaping_logger("gossamer.tasks")
 
@@ -80,7 +77,7 @@ class TaskAccess(Protocol):
     def reason_of(self, status: Status, missing: list[str]) -> str: ...
 
 
-class TaskHandle(Generic[Result]):
+class TaskHandle[Result = Any]:
     """A reference to a task. ``await`` it to get the result.
 
     ``state``, ``progress``, ``text``, ``question`` and ``reason`` return the last known values. After you first read
@@ -300,7 +297,9 @@ class TaskHandle(Generic[Result]):
     ) -> Result: ...
 
     @overload
-    async def result(self, timeout: float | timedelta | None = None, *, returns: type[T], firm: bool = False) -> T: ...
+    async def result[T](
+        self, timeout: float | timedelta | None = None, *, returns: type[T], firm: bool = False
+    ) -> T: ...
 
     @overload
     async def result(self, timeout: float | timedelta | None = None, *, returns: Any, firm: bool = False) -> Any: ...
@@ -352,7 +351,7 @@ class TaskHandle(Generic[Result]):
                     return await read()
         return await self._within(read, timeout, spent=loop.time() - began)
 
-    async def _within(self, work: Callable[[], Awaitable[T]], timeout: float | None, spent: float = 0.0) -> T:
+    async def _within[T](self, work: Callable[[], Awaitable[T]], timeout: float | None, spent: float = 0.0) -> T:
         """Run ``work`` in what is left of ``timeout``. The ``TimeoutError`` explains what the task waits for."""
         if timeout is None:
             return await work()
@@ -412,7 +411,7 @@ class TaskHandle(Generic[Result]):
             self.id, status.task.name, status.state, status.error, once, can_retry=can_retry, note=advice_on(status)
         )
 
-    async def events(self, after: int = 0, *, repeat_seq: bool = False) -> AsyncGenerator[TaskEvent, None]:
+    async def events(self, after: int = 0, *, repeat_seq: bool = False) -> AsyncGenerator[TaskEvent]:
         """Iterate over the task's events with a number above ``after``, until it ends. Raises ``UnknownTask``.
 
         After a partition, the majority may replace events that you have read. New ones with the same numbers are then

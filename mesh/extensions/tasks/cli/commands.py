@@ -13,7 +13,7 @@ import click
 
 from gossamer.mesh.cli.commands.dangers import dry_run_option, is_dry_run, yes_option
 from gossamer.mesh.cli.input.group import Group
-from gossamer.mesh.cli.input.options import F, client_of, join_arguments, node_options
+from gossamer.mesh.cli.input.options import client_of, join_arguments, node_options
 from gossamer.mesh.cli.output.printer import Output, complain
 from gossamer.mesh.cli.process.plugin import with_options
 from gossamer.mesh.extensions.agents.cli.files import read_input, value_parameters
@@ -94,7 +94,7 @@ def _target_options(function: Callable[..., Any]) -> Callable[..., Any]:
     return node_options(run)
 
 
-def _selection_options(function: F) -> F:
+def _selection_options[F: Callable[..., Any]](function: F) -> F:
     """Add the options of a command that ``_command_many`` can give."""
     every = click.option("--all", "is_all", is_flag=True, help="All tasks to which this applies.")
     return with_options([every, *_FILTERS, yes_option, dry_run_option])(function)

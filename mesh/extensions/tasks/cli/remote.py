@@ -28,7 +28,7 @@ async def _change(kind: type[TaskChange], client: Client, fields: dict[str, Any]
         raise
 
 
-async def _watch(client: Client, fields: dict[str, Any]) -> AsyncGenerator[Any, None]:
+async def _watch(client: Client, fields: dict[str, Any]) -> AsyncGenerator[Any]:
     request = NamedRequest(fields, do="task-watch")
     async with aclosing(client._connection().stream(request)) as events:
         async for event in events:

@@ -21,7 +21,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, cont
 from contextvars import ContextVar, Token, copy_context
 from functools import cached_property
 from math import inf
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from msgspec import Raw
 
@@ -66,7 +66,6 @@ UNWIND_S = 1.0  # for a function that may run no further step
 SUSPEND_S = 0.002  # a slot is given back when nothing has computed for this long
 SLOW_WRITE_S = 1.0  # a write that takes longer counts as a wait
 
-T = TypeVar("T")
 
 STEP: ContextVar[Operation | None] = ContextVar("gossamer.step", default=None)
 """The step whose function is running."""
@@ -590,7 +589,7 @@ class RunningAttempt:
             await self.back_off(operation, lambda: not self.status.may_lose_key)
             await self.safe_point(operation)
 
-    async def without_slot(self, work: Coroutine[Any, Any, T]) -> T:
+    async def without_slot[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Let the function wait without a slot for ``work``, which is no call of its context and is not recorded."""
         if self.is_closed or asyncio._get_running_loop() is not self._loop:
             return await work
@@ -738,7 +737,7 @@ class RunningAttempt:
         self.limits.heartbeat()
         return copies
 
-    async def written(self, operation: Operation, write: asyncio.Future[T]) -> T:
+    async def written[T](self, operation: Operation, write: asyncio.Future[T]) -> T:
         """Return the result of a write. The write continues if this is cancelled."""
         if not write.done():
             await asyncio.wait((write,), timeout=SLOW_WRITE_S)
@@ -773,7 +772,7 @@ class RunningAttempt:
         """See ``outcomes.replay_or_perform``. A dry run overrides this, and performs nothing."""
         return await outcomes.replay_or_perform(self, operation, perform, is_repeated=is_repeated)
 
-    async def recorded(self, operation: Operation, work: Coroutine[Any, Any, T]) -> T:
+    async def recorded[T](self, operation: Operation, work: Coroutine[Any, Any, T]) -> T:
         """Return the result of ``work``. If the function cancels it, that is the outcome of ``operation``."""
         try:
             return await work

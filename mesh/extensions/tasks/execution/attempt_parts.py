@@ -9,7 +9,6 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import Generic, TypeVar
 
 from gossamer.mesh.extensions.agents.fingerprints import Fingerprint
 from gossamer.mesh.extensions.tasks.execution.call_order import CallOrder, Sequencer, Ticket
@@ -24,8 +23,6 @@ from gossamer.mesh.extensions.tasks.execution.scheduler import Scope
 from gossamer.mesh.extensions.tasks.journal.entries import BackingOff, Busy, StateChanged
 from gossamer.mesh.extensions.tasks.journal.errors import TookTooLong
 from gossamer.mesh.extensions.tasks.journal.status import Outcome, Status
-
-T = TypeVar("T")
 
 
 class Phase(Enum):
@@ -165,7 +162,7 @@ class AttemptEnd:
 
 
 @dataclass(frozen=True, slots=True)
-class Finally(Generic[T]):
+class Finally[T]:
     """A context manager that returns ``value``, and calls ``end`` on exit.
 
     ``contextmanager`` cannot be used: it assigns to an error that passes through, which fails if that error is frozen.

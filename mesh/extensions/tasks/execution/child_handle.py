@@ -7,7 +7,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Literal, cast
 
-from gossamer.mesh.base.type_variables import Result
 from gossamer.mesh.extensions.agents.waiting import without_slot
 from gossamer.mesh.extensions.tasks.api.handle import TaskHandle
 from gossamer.mesh.extensions.tasks.execution.attempt import STEP
@@ -19,7 +18,7 @@ from gossamer.mesh.extensions.tasks.journal.history import History
 from gossamer.mesh.extensions.tasks.journal.status import Status
 
 
-class ChildHandle(TaskHandle[Result]):
+class ChildHandle[Result = Any](TaskHandle[Result]):
     """The handle that ``ctx.submit`` returns. It gives the same answers in each replay of the parent.
 
     ``name`` is the child's name in its parent. ``join`` takes a type, and returns the result from the parent's journal.

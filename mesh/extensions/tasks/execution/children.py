@@ -16,7 +16,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 from msgspec import Raw
 from msgspec.structs import replace
@@ -84,7 +84,6 @@ BACKOFF_STREAM = "task backoff"  # for ``Context.rng``
 CANCELS_AT_ONCE = 32
 ERROR_CHARS_MAX = 500  # length of a child's error, where an explanation is added to it
 
-T = TypeVar("T")
 
 log = escaping_logger("gossamer.tasks")
 
@@ -545,12 +544,12 @@ def _error_of(child: Child, end: ChildEnded) -> TaskFailed | UnknownTask:
     return error
 
 
-def _start_in_background(work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
+def _start_in_background[T](work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
     # With the caller's context variables, its waits would count as those of the task's function.
     return start_later(work, name, context=contextvars.Context())
 
 
-async def _until_reachable(work: Callable[[], Coroutine[Any, Any, T]], rng: Random) -> T:
+async def _until_reachable[T](work: Callable[[], Coroutine[Any, Any, T]], rng: Random) -> T:
     """Return the result of ``work``, which is repeated while keepers are unreachable or an inbox is full."""
     backoff = Backoff(AGAIN_S, AGAIN_MAX_S, rng)
     report = partial(log.info, "a task cannot reach or signal its child; retrying: %s")

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextvars import ContextVar
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Any, TypedDict, TypeVar, Unpack, cast, overload
+from typing import Any, TypedDict, Unpack, cast, overload
 from uuid import UUID
 
 from msgspec.structs import replace
@@ -44,7 +44,6 @@ from gossamer.mesh.extensions.tasks.journal.submission import Submission, encode
 from gossamer.mesh.messaging.content.part import is_parts
 from gossamer.mesh.trust.principal import Principal
 
-T = TypeVar("T")
 Pending = Coroutine[Any, Any, Any]
 
 _LAST_UNDO: ContextVar[object] = ContextVar("gossamer.last_undo", default=None)
@@ -143,7 +142,7 @@ class TaskContext(BaseTaskContext, Steps):
         return StepOptions(self._step, policy_of(retries, timeout, backoff, fatal, process, retry_for))
 
     @overload
-    def submit(
+    def submit[T](
         self,
         task: Callable[..., Awaitable[T]],
         /,
@@ -154,7 +153,7 @@ class TaskContext(BaseTaskContext, Steps):
     ) -> Coroutine[Any, Any, TaskHandle[T]]: ...
 
     @overload
-    def submit(
+    def submit[T](
         self,
         task: Callable[..., T],
         /,
@@ -165,7 +164,7 @@ class TaskContext(BaseTaskContext, Steps):
     ) -> Coroutine[Any, Any, TaskHandle[T]]: ...
 
     @overload
-    def submit(
+    def submit[T](
         self,
         task: str | Callable[..., Any],
         /,
@@ -432,7 +431,7 @@ class TaskContext(BaseTaskContext, Steps):
         return self._operate(make_name, lambda operation: operations.sleep(attempt, operation, duration, site))
 
     @overload
-    def ask(
+    def ask[T](
         self,
         question: str,
         data: Any,
@@ -443,7 +442,7 @@ class TaskContext(BaseTaskContext, Steps):
     ) -> Coroutine[Any, Any, T]: ...
 
     @overload
-    def ask(
+    def ask[T](
         self,
         question: str,
         data: Any = None,
@@ -491,7 +490,7 @@ class TaskContext(BaseTaskContext, Steps):
         return answer if self._attempt.is_plain else Answer(answer, "ask")
 
     @overload
-    def receive(
+    def receive[T](
         self, name: str, timeout: float | timedelta | None = None, *, returns: type[T]
     ) -> Coroutine[Any, Any, T]: ...
 

@@ -14,7 +14,7 @@ from contextlib import suppress
 from contextvars import copy_context
 from copy import deepcopy
 from functools import wraps
-from typing import Any, Literal, NamedTuple, NoReturn, Self, TypeAlias, cast
+from typing import Any, Literal, NamedTuple, NoReturn, Self, cast
 
 from msgspec import Raw
 
@@ -47,7 +47,7 @@ IDLE_POLLS = 3  # a replay is over when all its branches were idle for this many
 REPLAY_S = 30.0  # the limit of one replay
 SECOND_REPLAY_S = 1.0  # between two replays that are compared, so that a time in whole seconds differs
 ADDED_MAX = 32  # steps that a replay passes; a loop may have new ones without end
-Load: TypeAlias = Callable[[Raw], Awaitable[bytes]]
+type Load = Callable[[Raw], Awaitable[bytes]]
 
 
 class Verdict(NamedTuple):

@@ -27,7 +27,7 @@ from collections.abc import Coroutine
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
@@ -61,8 +61,6 @@ RECORD_END_S = 5.0  # a release waits this long for the keepers
 UNWIND_S = 0.5  # an error that has not ended its attempt or try by then was caught
 REPLAY_S = 10.0  # for the next attempt to come to the block, after its pause
 WRITES_MAX = 1000  # recorded results in one block; a replay gives the last one to all later writes
-
-T = TypeVar("T")
 
 
 @dataclass(eq=False, slots=True)
@@ -191,7 +189,7 @@ class Leases:
                 acquiring.result().abandon()
             raise
 
-    async def _result(self, task: asyncio.Task[T]) -> T:
+    async def _result[T](self, task: asyncio.Task[T]) -> T:
         await _start(asyncio.wait([task], timeout=WITH_SLOT_S))
         if not task.done():
             # This records that the task does not compute, so that a crash of its node is not held against it.
@@ -539,7 +537,7 @@ def _branch_number() -> int:
     return scope.branches.get(branch, -1) if isinstance(scope, Scope) and branch is not None else -1
 
 
-def _start(work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+def _start[T](work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
     """Run ``work`` beside the function, so that a replay does not take its timers for those of the function."""
     return start_later(work, "lock of a task")
 

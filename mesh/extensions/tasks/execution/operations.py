@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
 from math import inf
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import Raw
 from msgspec.structs import replace
@@ -43,8 +43,6 @@ REFUSAL_CHARS_MAX = 1000  # length of the reason why an answer or a given result
 CLOCK_RECHECK_S = 30.0  # a resumed wait reads the clock again after this time, which doubles
 SLEEP_RECORDED_S = 1.0  # a shorter sleep that is cut short begins anew
 KINDS = {StepCompleted: "step", StepFailed: "step", Answered: "question", TimedOut: "question"}
-
-Wait = TypeVar("Wait", Asked, Receiving)
 
 
 async def require_kind(attempt: RunningAttempt, name: str, kind: str) -> None:
@@ -160,7 +158,7 @@ class Deadline:
         self._loop = asyncio.get_running_loop()
         self._ends: float | None = None  # the loop time, if this attempt has begun the wait
 
-    async def begin(self, entry: Wait, timeout: float | None) -> Wait:
+    async def begin[Wait: (Asked, Receiving)](self, entry: Wait, timeout: float | None) -> Wait:
         """Return ``entry`` with its times."""
         own = self._attempt.own
         entry = replace(entry, at_ms=own.wall_ms())
@@ -170,7 +168,7 @@ class Deadline:
         timeout_ms = round(timeout * 1000)
         return replace(entry, until_ms=await own.clock.now_ms() + timeout_ms, timeout_ms=timeout_ms)
 
-    async def wait(self, entry: Wait, holds: Callable[[], bool]) -> None:
+    async def wait[Wait: (Asked, Receiving)](self, entry: Wait, holds: Callable[[], bool]) -> None:
         """Return when ``holds``, or at the deadline."""
         if self._ends is None and entry.until_ms is not None:
             await _resume_wait(self._attempt, self._operation, holds, entry.until_ms, entry.timeout_ms)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Coroutine, Iterable, Iterator
 from dataclasses import dataclass, field
 from random import Random
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from gossamer.mesh.base import error_texts
 from gossamer.mesh.base.retry_hints import rate_limit_s
@@ -37,10 +37,10 @@ RETRY_S = 1.0  # the pause before the second attempt, doubled for each further o
 RETRY_MAX_S = 300.0
 FATAL = (Fatal, CallDropped)  # errors after which no further try follows
 
-Interruption: TypeAlias = Literal["canceled", "timeout", "moved", "fenced"]
+type Interruption = Literal["canceled", "timeout", "moved", "fenced"]
 """Why the engine ends an attempt. After the first two, steps in ``finally`` blocks may still run."""
 
-ErrorKind: TypeAlias = Literal["step", "question", "cancel"]
+type ErrorKind = Literal["step", "question", "cancel"]
 """What has raised in the function: a failed step or child, a question that timed out, or a cancelled call."""
 
 

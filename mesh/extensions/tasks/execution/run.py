@@ -10,7 +10,7 @@ import asyncio
 import dataclasses
 from collections.abc import Awaitable, Sequence
 from shlex import quote
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import Raw
 from msgspec.structs import replace
@@ -81,7 +81,6 @@ MAJORITY_LOST = "its node lost the majority"
 HELD_UP = "it is replayed, since it was held up"
 SECOND_REPLAY = "it is replayed once more, to find the arguments that vary between runs"
 
-T = TypeVar("T")
 
 log = escaping_logger("gossamer.tasks")
 
@@ -317,7 +316,7 @@ class TaskRun:
             return bytes(stored)
         return await self._wait_for_keepers(self.own.load(stored))
 
-    async def _wait_for_keepers(self, work: Awaitable[T]) -> T:
+    async def _wait_for_keepers[T](self, work: Awaitable[T]) -> T:
         """Return the result of a read or write, and give the slot back if that is slow."""
         # Otherwise tasks whose keepers are unreachable would fill all slots, and block the tasks that could run.
         timer = asyncio.get_running_loop().call_later(SLOW_WRITE_S, self.own.give_slot)

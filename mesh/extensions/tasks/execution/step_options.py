@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from math import inf
 from random import Random
-from typing import Any, ParamSpec, TypeVar, overload
+from typing import Any, overload
 
 from gossamer.mesh.base import error_texts
 from gossamer.mesh.base.durations import positive_seconds, seconds, to_seconds
@@ -19,9 +19,6 @@ UNDO_RETRY_S = 7 * 86_400.0  # an undo often meets the outage that has failed it
 PAUSE_MIN_S = 0.1  # where no count limits the tries, each of which adds to the journal
 EXACT_PAUSES = 4  # so a short outage is retried on a predictable schedule
 JITTER = 0.5  # of later pauses; it spreads each one over the whole range down to the one before
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,12 +90,12 @@ class Steps:
     _policy = Policy()
 
     @overload
-    def step(
+    def step[**P, T](
         self, name: str, function: Callable[P, Awaitable[T]], /, *arguments: P.args, **named: P.kwargs
     ) -> Coroutine[Any, Any, T]: ...
 
     @overload
-    def step(
+    def step[**P, T](
         self, name: str, function: Callable[P, T], /, *arguments: P.args, **named: P.kwargs
     ) -> Coroutine[Any, Any, T]: ...
 
@@ -115,12 +112,12 @@ class Steps:
         return self._step(name, function, arguments, named, self._policy, is_once=False)
 
     @overload
-    def once(
+    def once[**P, T](
         self, name: str, function: Callable[P, Awaitable[T]], /, *arguments: P.args, **named: P.kwargs
     ) -> Coroutine[Any, Any, T]: ...
 
     @overload
-    def once(
+    def once[**P, T](
         self, name: str, function: Callable[P, T], /, *arguments: P.args, **named: P.kwargs
     ) -> Coroutine[Any, Any, T]: ...
 

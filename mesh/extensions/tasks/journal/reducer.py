@@ -90,7 +90,7 @@ from gossamer.mesh.extensions.tasks.journal.timeline import CAUSES, command_text
 _Advance: TypeAlias = (
     StepCompleted | OnceStarted | Asked | TimerStarted | Awaited | Receiving | ChildStarted | Checkpoint
 )
-EntryWithValue: TypeAlias = Progress | Asked | Answered | ChildAnswered | Ended  # its event carries its value
+type EntryWithValue = Progress | Asked | Answered | ChildAnswered | Ended  # its event carries its value
 ERROR_CHARS_MAX = 6000  # a longer error names no further undo that has failed
 _BARE_ENTRIES = (Submitted, Started, Ended, KeySettled, Defaulted)  # see ``Status.is_bare``
 

@@ -66,7 +66,7 @@ class Compensate:
     """Run the task's undos."""
 
 
-Decision: TypeAlias = Wait | Assign | Finish | Compensate
+type Decision = Wait | Assign | Finish | Compensate
 
 
 def open_head(raw: bytes) -> Head:

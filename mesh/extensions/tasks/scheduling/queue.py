@@ -5,12 +5,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from heapq import heapify, heappop, heappush
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from gossamer.mesh.extensions.tasks.journal.entries import Preference
 from gossamer.mesh.extensions.tasks.journal.wire import Order
 
-A = TypeVar("A")
 STALE_MAX = 256  # up to this number of removed tasks, rebuilding the heaps is not worth its cost
 
 
@@ -108,7 +107,7 @@ class Queue:
         return first
 
 
-class Candidates(Mapping[Kind, list[A]]):
+class Candidates[A](Mapping[Kind, list[A]]):
     """The agents that take tasks now, by kind. A kind that none of them may run is missing.
 
     ``by_kind`` has the kinds of new tasks without a preference. ``functions`` has the ``Capability.function`` of all

@@ -51,7 +51,7 @@ class Remote:
         """
         return await self._send(message, options, None)
 
-    async def reply_stream(self, message: Message | None = None, **options: Any) -> AsyncGenerator[Part | Reply, None]:
+    async def reply_stream(self, message: Message | None = None, **options: Any) -> AsyncGenerator[Part | Reply]:
         """Like ``reply``, but yield each ``Part`` as it arrives, and the complete ``Reply`` last.
 
         If the agent withdraws parts, as when a step is retried, ``metadata["gossamer.voided"]`` of the next part has

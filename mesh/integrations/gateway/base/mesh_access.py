@@ -125,13 +125,13 @@ class MeshAccess(Protocol):
     async def call(self, offer: Offer, arguments: Any) -> Marked:
         """Call a capability, and return its result."""
 
-    def stream(self, offer: Offer, arguments: Any) -> AsyncGenerator[Marked, None]:
+    def stream(self, offer: Offer, arguments: Any) -> AsyncGenerator[Marked]:
         """Call a capability, and yield its items."""
 
     async def submit(self, offer: Offer, arguments: Any) -> str:
         """Submit a task, and return its id."""
 
-    def events(self, id: str, after: int = 0) -> AsyncGenerator[Event, None]:
+    def events(self, id: str, after: int = 0) -> AsyncGenerator[Event]:
         """Yield the events of a task after number ``after``, until it ends. They may begin again at 1."""
 
     async def questions(self, id: str) -> list[str]:
@@ -248,7 +248,7 @@ class NodeAccess:
 
     async def stream(
         self, offer: Offer, arguments: Any, conversation: Conversation | None = None
-    ) -> AsyncGenerator[Marked, None]:
+    ) -> AsyncGenerator[Marked]:
         async with aclosing(self._call(offer, arguments, stream=True, conversation=conversation)) as items:
             async for item in items:
                 self.require_inside()
@@ -340,7 +340,7 @@ class NodeAccess:
         if len(silent) > 1:
             log.warning("%s", ListIncomplete(sorted(silent.values())))
 
-    async def events(self, id: str, after: int = 0) -> AsyncGenerator[Event, None]:
+    async def events(self, id: str, after: int = 0) -> AsyncGenerator[Event]:
         async with aclosing((await self.task(id)).events(after)) as events:
             async for event in events:
                 self.require_inside()

@@ -13,14 +13,14 @@ from functools import partial
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 from ssl import SSLContext
 from types import ModuleType
-from typing import Any, TypeAlias
+from typing import Any
 from urllib.parse import urlsplit
 
 from gossamer.mesh.integrations.gateway.http.connections import Trace, authorities, proxy_for, race
 
-Address: TypeAlias = IPv4Address | IPv6Address
-Resolver: TypeAlias = Callable[[str, int], Awaitable[list[str]]]
-Token: TypeAlias = str | Callable[[], str]  # a bearer token, or a function that returns the current one
+type Address = IPv4Address | IPv6Address
+type Resolver = Callable[[str, int], Awaitable[list[str]]]
+type Token = str | Callable[[], str]  # a bearer token, or a function that returns the current one
 
 NON_ASCII_MAX = 4096  # ``urlsplit`` normalises combining marks in quadratic time; a push target has no room for more
 PORTS = {"http": 80, "https": 443}

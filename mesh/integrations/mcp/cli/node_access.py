@@ -47,7 +47,7 @@ class ControlAccess:
         fields = {"capability": offer.name, "timeout": CALL_S, **self._fields(offer, arguments)}
         return Marked(*await self._ask("call", form="marked", **fields))
 
-    async def stream(self, offer: Offer, arguments: Any) -> AsyncGenerator[Marked, None]:
+    async def stream(self, offer: Offer, arguments: Any) -> AsyncGenerator[Marked]:
         fields = {"capability": offer.name, **self._fields(offer, arguments)}
         async with aclosing(self._stream("call-stream", form="marked", **fields)) as items:
             async for item in items:
@@ -60,7 +60,7 @@ class ControlAccess:
         where = {"namespace": self._namespace, "agent": self._agent or None}
         return {"arguments": arguments, "version": offer.only_version, **where}
 
-    async def events(self, id: str, after: int = 0) -> AsyncGenerator[Event, None]:
+    async def events(self, id: str, after: int = 0) -> AsyncGenerator[Event]:
         async with aclosing(self._stream("task-watch", id=id, after=after)) as events:
             async for event in events:
                 yield SimpleNamespace(**event)

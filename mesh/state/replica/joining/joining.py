@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import partial
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from gossamer.crdt import LogClosed
 from gossamer.crdt.core.blocks import Read
@@ -51,7 +51,7 @@ from gossamer.transport.spool import Spools
 
 AGAIN_NS = SECOND // 4  # the pause between attempts while a compaction is running, or the base is not on disk yet
 FULL_PAUSE_NS = 60 * SECOND  # after a snapshot has not fitted the volume; each attempt costs traffic, and blocks writes
-Grown: TypeAlias = Mapping[Origin, Head]  # the logs in which a snapshot is ahead of this node, with their heads there
+type Grown = Mapping[Origin, Head]  # the logs in which a snapshot is ahead of this node, with their heads there
 
 
 class LiveClock(NamedTuple):

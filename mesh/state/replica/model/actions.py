@@ -8,7 +8,7 @@ waiting generator is never resumed if its space is closed.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Hashable, Iterable, Sequence
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple
 
 from gossamer.crdt import Event as Changed
 from gossamer.mesh.base.errors import MeshError
@@ -203,7 +203,7 @@ class SaveAhead(NamedTuple):
     deletes: Sequence[KeyRange]
 
 
-Action: TypeAlias = (
+type Action = (
     Write
     | Sweep
     | Feed
@@ -236,6 +236,5 @@ Action: TypeAlias = (
     | FailFlushes
     | Reindex
 )
-T = TypeVar("T")
-Deciding: TypeAlias = Generator[Action, Any, T]  # yields actions, and returns a result
-Actions: TypeAlias = Deciding[None]
+type Deciding[T] = Generator[Action, Any, T]  # yields actions, and returns a result
+type Actions = Deciding[None]

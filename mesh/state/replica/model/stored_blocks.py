@@ -17,7 +17,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from operator import attrgetter
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from gossamer.crdt.core.block_deltas import Delta, decode_delta, encode_delta
 from gossamer.crdt.core.blocks import DIGEST_BYTES, Block
@@ -28,7 +28,7 @@ from gossamer.transport.base import KeyRange, Put, Records, StorageFault
 
 KEPT = b"kept"  # follows the stream in the key of the list of kept blocks, in the table ``spare``
 # What a join keeps: the chunks of its snapshot, the blocks that it fetches, and those that it shares with the base.
-Kind: TypeAlias = Literal["chunks", "blocks", "shared"]
+type Kind = Literal["chunks", "blocks", "shared"]
 
 _digest = attrgetter("digest")
 

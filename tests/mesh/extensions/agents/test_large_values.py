@@ -39,7 +39,7 @@ def mirror() -> Agent:
         return value
 
     @agent.capability("repeat")
-    async def repeat(value: Any) -> AsyncGenerator[Any, None]:
+    async def repeat(value: Any) -> AsyncGenerator[Any]:
         for each in (value, [], value[::-1], None):
             yield each
 
@@ -48,7 +48,7 @@ def mirror() -> Agent:
         return bytes(size)
 
     @agent.capability("make each")
-    async def make_each(size: int) -> AsyncGenerator[bytes, None]:
+    async def make_each(size: int) -> AsyncGenerator[bytes]:
         yield bytes(size)
 
     return agent
@@ -87,7 +87,7 @@ async def identity(value: bytes) -> bytes:
     return value
 
 
-async def twice(value: bytes) -> AsyncGenerator[bytes, None]:
+async def twice(value: bytes) -> AsyncGenerator[bytes]:
     yield value
     yield value
 

@@ -80,7 +80,7 @@ class Open(BaseModel, extra="allow"):
     pass
 
 
-class Box(BaseModel, Generic[T]):
+class Box(BaseModel, Generic[T]):  # noqa: UP046 - users also write this form
     item: T
 
 
@@ -94,7 +94,7 @@ class Declined(Payment):
 
 class Order(BaseModel):
     paid: Payment
-    parent: "Order | None" = None
+    parent: Order | None = None
 
 
 class Login(BaseModel):

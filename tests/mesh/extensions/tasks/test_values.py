@@ -95,7 +95,7 @@ class Tree:
 
 
 @dataclass
-class Box(Generic[T]):
+class Box(Generic[T]):  # noqa: UP046 - users also write this form
     item: T
     note: object = None
     tags: list[str] = field(default_factory=list)

@@ -39,7 +39,7 @@ async def test_no_saved_value_is_lost_in_silence(monkeypatch: pytest.MonkeyPatch
         return " ".join(call.saved)
 
     @agent.capability("pour")
-    async def pour(text: str, call: Call) -> AsyncGenerator[str, None]:
+    async def pour(text: str, call: Call) -> AsyncGenerator[str]:
         yield await add(text, call)
 
     @agent.capability("meet")

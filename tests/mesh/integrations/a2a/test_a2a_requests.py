@@ -71,7 +71,7 @@ class Shop:
                 self.log.append("ended")
 
         @self.agent.capability("write")
-        async def write() -> AsyncGenerator[str, None]:
+        async def write() -> AsyncGenerator[str]:
             yield "word"
             await hang()
 

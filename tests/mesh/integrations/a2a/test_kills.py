@@ -70,7 +70,7 @@ class Watcher:
                 await then()
                 then = None
 
-    async def _events(self, url: str) -> AsyncGenerator[int, None]:
+    async def _events(self, url: str) -> AsyncGenerator[int]:
         headers = {"A2A-Extensions": CONTROL, "Last-Event-ID": str(self.seen[-1] if self.seen else 0)}
         context = ClientCallContext(service_parameters=headers)
         http = httpx.AsyncClient(timeout=NEVER_S)

@@ -35,7 +35,7 @@ async def test_subscribers_get_the_same_events_as_the_caller(at: int, end: str) 
     agent, words = Agent("writer"), asyncio.Queue[str]()
 
     @agent.capability("write")
-    async def write(text: str) -> AsyncGenerator[str, None]:
+    async def write(text: str) -> AsyncGenerator[str]:
         yield text
         while word := await words.get():
             yield word
@@ -84,7 +84,7 @@ async def test_subscribers_get_the_same_events_as_the_caller(at: int, end: str) 
 
 @pytest.mark.parametrize("at", [0, 1], ids=["same node", "other node"])
 async def test_a_subscriber_that_falls_behind_gets_an_error_and_delays_no_stream(at: int) -> None:
-    async def items() -> AsyncGenerator[Marked, None]:
+    async def items() -> AsyncGenerator[Marked]:
         for _ in range(20):
             yield Marked("x" * (1 << 20), False)
 

@@ -22,7 +22,7 @@ def worker() -> tuple[Agent, list[str]]:
         return f"{text} in {to}"
 
     @agent.capability("count")
-    async def count(n: int) -> AsyncGenerator[int, None]:
+    async def count(n: int) -> AsyncGenerator[int]:
         """Count up to a number."""
         for number in range(1, n + 1):
             yield number

@@ -53,7 +53,7 @@ def department(name: str, namespace: str = "default") -> Agent:
         return name
 
     @agent.capability("spell")
-    async def spell(text: str) -> AsyncGenerator[str, None]:
+    async def spell(text: str) -> AsyncGenerator[str]:
         yield name
 
     @agent.task("work")
@@ -319,7 +319,7 @@ async def test_a_gateway_that_stops_tells_each_open_request(monkeypatch: pytest.
         await may_end.wait()
 
     @slow.capability("stream")
-    async def stream(text: str) -> AsyncGenerator[str, None]:
+    async def stream(text: str) -> AsyncGenerator[str]:
         yield text
         await wait(text)
 
@@ -393,7 +393,7 @@ async def test_namesakes_have_their_own_rates_and_refusals_reach_clients_that_st
     async with Mesh() as mesh, A2AGateway(mesh.node, tokens=TOKENS, limits=limits) as gateway:
         large = b" " * (12 << 20)
 
-        async def pieces() -> AsyncGenerator[bytes, None]:
+        async def pieces() -> AsyncGenerator[bytes]:
             yield large
 
         for token, body, status in (

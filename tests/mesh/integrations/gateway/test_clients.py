@@ -87,7 +87,7 @@ def host() -> Agent:
         return text.upper()
 
     @agent.capability("spell")
-    async def spell(key: str) -> AsyncGenerator[str, None]:
+    async def spell(key: str) -> AsyncGenerator[str]:
         """Continue only when the client has the last item, so that a stream that is buffered on its way hangs."""
         for letter in "tea":
             yield letter

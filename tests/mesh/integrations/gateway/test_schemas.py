@@ -38,12 +38,12 @@ class Access(Flag):
 
 @dataclass
 class Folder:
-    folders: list["Folder"]
+    folders: list[Folder]
 
 
 class Post(pydantic.BaseModel):
     written_at: datetime = pydantic.Field(alias="writtenAt")
-    replies: list["Post"] = []
+    replies: list[Post] = []
     hidden: int = pydantic.Field(0, exclude=True)
     digest: bytes = pydantic.Field(b"ab", max_length=2)
 

@@ -68,7 +68,7 @@ def add(agent: Agent, suffix: str, value: Any, annotation: Any) -> None:
 
     for function in (call, stream, result, emit, question):
         if annotation is not None:  # for the last two it is that of another value, and must not count
-            function.__annotations__["return"] = AsyncGenerator[annotation, None] if function is stream else annotation
+            function.__annotations__["return"] = AsyncGenerator[annotation] if function is stream else annotation
         (agent.capability if function in (call, stream) else agent.task)(function.__name__ + suffix)(function)
 
 
@@ -140,7 +140,7 @@ async def test_the_type_of_a_value_travels_with_it(tmp_path: Path, number: int) 
 
 @pytest.mark.parametrize("value", [value for value, _ in VALUES])
 async def test_a_local_function_keeps_its_parts(value: Any) -> None:
-    async def stream(turn: Turn) -> AsyncGenerator[Any, None]:
+    async def stream(turn: Turn) -> AsyncGenerator[Any]:
         yield value
 
     for function in (lambda turn: value, stream):

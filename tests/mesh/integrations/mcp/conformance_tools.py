@@ -87,7 +87,7 @@ async def fail() -> None:
 
 
 @agent.capability("test_tool_with_progress")
-async def progress() -> AsyncGenerator[int, None]:
+async def progress() -> AsyncGenerator[int]:
     """Report progress three times."""
     for percent in (0, 50, 100):
         yield percent
