@@ -4,8 +4,6 @@
 output (``table.py``), and the notes go to standard error.
 """
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys

@@ -4,8 +4,6 @@ Calls and requests use the same two processes and the same link. Short runs alte
 work. The body has 100 bytes, and the function returns it. ``python -m bench agents [--json]``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

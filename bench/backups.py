@@ -3,8 +3,6 @@
 Each figure is that of a whole command. It needs Linux and the extra age: ``python -m bench.backups [--json]``.
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 import subprocess

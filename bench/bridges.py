@@ -8,8 +8,6 @@ batch to its last one.
 needs a checkout and ``.ci/install-services``. Kafka is the mock cluster of its client, or ``GOSSAMER_TEST_KAFKA``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import secrets

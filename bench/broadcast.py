@@ -4,8 +4,6 @@ All nodes run in one process, without disks, and are linked over loopback. Each 
 is signed, sent over TLS, verified and applied.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import statistics

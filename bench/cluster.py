@@ -5,8 +5,6 @@ second on workers with one process each, beside a ``ProcessPoolExecutor`` with a
 ``python -m bench.cluster [COMMIT] [--json]``, in a checkout.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

@@ -5,8 +5,6 @@ start of the command line to its end, and the sides take turns. An item sleeps, 
 for those of three.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -7,8 +7,6 @@ Bare HTTP requests to that leader show how much of etcd's figure is the work of 
 ``python -m bench.consensus [--json] [--brief]``. With ``--brief`` it only shows that everything runs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import subprocess

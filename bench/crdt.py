@@ -8,8 +8,6 @@ A library that is not installed is left out. Traces of real editing are
 read from ``GOSSAMER_TRACES`` (see tests/crdt/traces/README.md), else from ``../shared/data/editing-traces``.
 """
 
-from __future__ import annotations
-
 import cProfile
 import gc
 import os

@@ -5,8 +5,6 @@ those hosts. The machines' nodes run before the start, as services do, and do no
 It needs Linux, root and the extra ``dask``: ``python -m bench.dask_cluster [--json]``.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

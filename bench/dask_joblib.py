@@ -4,8 +4,6 @@ A caller and two machines with a worker for each core run on hosts of their own.
 extra ``dask``, joblib and numpy: ``python -m bench.dask_joblib [COMMIT] [--json]``.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -3,8 +3,6 @@
 ``python -m bench.dbos_steps DIRECTORY`` serves turns for ``bench.tasks``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 

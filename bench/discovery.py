@@ -4,8 +4,6 @@ Both run in one process, so imports do not count. The time runs from the newcome
 Ours includes mutual authentication and TLS; Zenoh's default has neither.
 """
 
-from __future__ import annotations
-
 import asyncio
 import statistics
 import time

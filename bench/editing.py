@@ -4,8 +4,6 @@ Each transaction is encoded as an update. Where a session has several writers, e
 same points as in the recording.
 """
 
-from __future__ import annotations
-
 import gzip
 import json
 import os

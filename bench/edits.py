@@ -4,8 +4,6 @@
 on one document, and a remote one is applied to another. A document collects its garbage before the timed edits.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -6,8 +6,6 @@ Each case is a new process. Small writes continue, and all keys are watched. A l
 CPU time of all threads, since a thread that holds the GIL blocks the loop too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import tempfile

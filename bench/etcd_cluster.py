@@ -1,7 +1,5 @@
 """An etcd cluster on loopback with etcd's default settings, for the bench and for tests."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shutil

@@ -4,8 +4,6 @@ Three real nodes run on hosts of their own, and two of them pull the folder. The
 interfaces send, with headers and gossip. It needs Linux and root: ``python -m bench.folder_push [--json]``.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

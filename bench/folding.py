@@ -4,8 +4,6 @@ The reference is the same node a moment later, with nothing to compact. Small wr
 leaves out the time that the node's threads waited for a core (Linux), since other programs cause that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import statistics
 import tempfile

@@ -5,8 +5,6 @@ that is answered by a finished task. The agent lives on the gateway's node, or o
 of both counts. ``python -m bench.gateways [--json]``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """What a simulated mesh costs at a size and at ten times that size, each in a process of its own."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

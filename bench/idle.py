@@ -4,8 +4,6 @@ Each node is a process with its default discovery. All run in a network namespac
 kernel's counter of that interface has all their packets, headers included, and no others. That needs Linux.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -3,8 +3,6 @@
 The reference is the size of the operations themselves, which no transfer can undercut without compression.
 """
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 import time

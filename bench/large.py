@@ -9,8 +9,6 @@ The other member must never suspect the node. A loop iteration is measured by th
 which excludes waiting for a core. Each run of a node is a new process, with default settings.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import tempfile

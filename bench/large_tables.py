@@ -7,8 +7,6 @@ Each run of a node or a peer is a new process. Times are its CPU time, with that
 processes that it starts. Imports are not counted. gossamer and SQLite keep two indexes, and Loro has none.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import pickle

@@ -3,8 +3,6 @@
 Two processes over loopback, both with a disk. ``python -m bench letters [--json]``; compare within one run only.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

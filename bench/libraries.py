@@ -4,8 +4,6 @@ Each operation is one transaction, and a second replica applies the updates one 
 without an observer. The libraries take turns, and the least CPU time of ``ROUNDS`` counts.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import random

@@ -9,8 +9,6 @@ event loop: if its stalls are long, the times describe this machine, and not the
 It exits with 1 if the checkout's nodes did not all meet, declared a member down, or missed a write.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

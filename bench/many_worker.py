@@ -4,8 +4,6 @@ The bench calls the coroutines of ``Worker`` by lines of JSON. This file uses on
 an earlier release on its path.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

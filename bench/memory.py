@@ -1,7 +1,5 @@
 """Measures the memory of this process and the size of a data directory."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 

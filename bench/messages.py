@@ -7,8 +7,6 @@ It measures a million messages of 100 bytes at full speed, the one-way latency a
 One-way latency is the time from publishing to reading, by the clock that both processes share.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

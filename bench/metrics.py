@@ -4,8 +4,6 @@ Metrics cannot be switched off. So two nodes in this process take short turns wi
 code compiled without the statements that record. Each figure is the median of the ratios of neighbouring turns.
 """
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import inspect

@@ -4,8 +4,6 @@ It compares ``Postgres(setup=function)`` with migrating in each seed. ``--beside
 such as one with the previous release. CPU times include the server's. It needs PostgreSQL, Django and psycopg.
 """
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys

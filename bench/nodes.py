@@ -1,7 +1,5 @@
 """Two real processes for the benches: this one writes, the other (run as a program) receives and reports."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -8,8 +8,6 @@ processes, with the background work that follows a write. The sides take turns. 
 both sync each commit.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 import time

@@ -1,7 +1,5 @@
 """Two nodes in this process, and what a feature adds to the CPU time of their work."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable

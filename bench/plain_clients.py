@@ -1,8 +1,6 @@
 """Another program at a message broker, written with its client library alone: the reference of the bench of bridges,
 and the oracle of their tests."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from abc import ABC, abstractmethod

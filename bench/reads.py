@@ -5,8 +5,6 @@ host and a guest of a shared directory, and a client with ``join=``. The figures
 processes, and the sides take turns. Both have the same indexes, and return the same objects.
 """
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 import sqlite3

@@ -4,8 +4,6 @@ A, B and C are three processes, and A has no link to C. So B relays A's messages
 the CPU time that B needs more than C. ``python -m bench relay [--json]``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

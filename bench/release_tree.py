@@ -1,7 +1,5 @@
 """Unpacks the source of an earlier release, for the benches that compare the checkout with it."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tarfile

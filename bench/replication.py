@@ -4,8 +4,6 @@ One reference is as many messages of 100 bytes over bare aiohttp, without signat
 rate at which one core can verify operations in frames of 256.
 """
 
-from __future__ import annotations
-
 import asyncio
 import statistics
 import tempfile

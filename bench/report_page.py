@@ -6,8 +6,6 @@ Each figure is the longest of several turns of one thing a reader does: draw the
 search, hide a kind or a node, scroll the list, look at another moment. The bound is 0.2 s.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random

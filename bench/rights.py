@@ -4,8 +4,6 @@ Two nodes with a secret and two with invitations take short turns in this proces
 ratios of neighbouring turns, and counts the sender and the receiver.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

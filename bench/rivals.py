@@ -5,8 +5,6 @@ blocking calls (their own threads work beside Python), NATS by its asyncio clien
 ``python -m bench.rivals NAME`` is the other process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib.util
 import json

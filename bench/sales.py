@@ -1,7 +1,5 @@
 """The records that the benches of large tables store. A command imports this as its model, so it imports little."""
 
-from __future__ import annotations
-
 import resource
 import time
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ A real start has the same command and data, listens on loopback, and is killed w
 the server's first 30 virtual seconds, and the copying of its data. Servers that are not installed are left out.
 """
 
-from __future__ import annotations
-
 import resource
 import socket
 import subprocess

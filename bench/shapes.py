@@ -1,7 +1,5 @@
 """The forms that a large space can take. Each has its own costs: one long object is not like many small ones."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import NamedTuple

@@ -5,8 +5,6 @@ The pause is the longest write of another process while the host ends.
 ``python -m bench.shared_folder [--json]``.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import statistics
 import subprocess

@@ -4,8 +4,6 @@ The real start begins with an existing database, starts the servers and then the
 shipped. Everything listens on loopback or on a Unix socket. It needs ``tests/sim/servers/requirements.txt``.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import shutil

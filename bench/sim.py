@@ -5,8 +5,6 @@ mesh's own code. The clock is the thread's: once a scenario has set a timer on C
 advances the clock of the process in steps of several milliseconds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import logging

@@ -1,7 +1,5 @@
 """An HTTP echo between two simulated hosts with aiohttp, beside the same program in simloop."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import importlib.util

@@ -1,7 +1,5 @@
 """The cost of a restart of a simulated web app, each of which loads the app's code anew."""
 
-from __future__ import annotations
-
 import importlib.util
 import tempfile
 import time

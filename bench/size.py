@@ -3,8 +3,6 @@
 python -m bench.size [NODES ...] [--agents N] [--plots FOLDER] [--json]
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 from collections.abc import Callable, Iterator

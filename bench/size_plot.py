@@ -1,7 +1,5 @@
 """Draws counts against the number of nodes as SVG: one small bar chart for each thing that was measured."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from html import escape
 from typing import NamedTuple

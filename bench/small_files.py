@@ -5,8 +5,6 @@ One member pushes and another pulls, and both keep a copy. A figure is the sum o
 ``python -m bench.small_files [--files N] [--beside PYTHON] [--json]``.
 """
 
-from __future__ import annotations
-
 import argparse
 import io
 import os

@@ -6,8 +6,6 @@ Both have the same rows and indexes. With ``--memory`` the node has no disk. Eac
 statement finds the state as the one before it has left it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import sys

@@ -1,7 +1,5 @@
 """Measures event loop stalls and flush latency."""
 
-from __future__ import annotations
-
 import asyncio
 import statistics
 import time

@@ -5,8 +5,6 @@ Each turn starts a node alone, and then a second one that joins it. Bytecode is 
 default settings, so they listen and search on all interfaces: use that in a network namespace.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import secrets

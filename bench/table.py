@@ -1,7 +1,5 @@
 """Prints the figures of a bench with their targets: as a table for people, or as JSON for programs."""
 
-from __future__ import annotations
-
 import json
 import statistics
 import sys

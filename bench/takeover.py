@@ -3,8 +3,6 @@
 ``python -m bench takeover [--json]``. Times are by the clock that all processes of one machine share.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -4,8 +4,6 @@ Each turn starts three processes, each with a node, a disk and an agent; the fir
 one of the two source trees on their path. ``python -m bench.task_release [COMMIT] [--json]``, in a checkout.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

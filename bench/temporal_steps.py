@@ -4,8 +4,6 @@ memory, and one process with a worker and a client.
 ``python -m bench.temporal_steps DIRECTORY`` serves turns for ``bench.tasks``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

@@ -4,8 +4,6 @@ Each library loads its own snapshot several times, in a process of its own. The 
 more copy adds, so it counts native memory and Python's alike, and leaves out what a load needs only for a moment.
 """
 
-from __future__ import annotations
-
 import gc
 import subprocess
 import sys

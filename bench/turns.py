@@ -1,7 +1,5 @@
 """Times one round of three-step tasks, in the same way for gossamer and for other workflow engines."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -3,8 +3,6 @@
 It runs with the source of any release, so it uses only public names. With ``--sqlite``, SQLite does the same works.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import inspect

@@ -4,8 +4,6 @@
 sides take turns. ``--writers`` adds the start and the write after 1,000 former writers, whose visits take minutes.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

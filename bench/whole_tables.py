@@ -8,8 +8,6 @@ gossamer and SQLite keep two indexes, and sync each batch. Loro has no index, an
 three take and return dataclasses.
 """
 
-from __future__ import annotations
-
 import asyncio
 import csv
 import heapq

@@ -8,8 +8,6 @@ with it too. The figures are CPU time, summed over all processes, with the backg
 sides take turns. Both have the same indexes, and sync each commit.
 """
 
-from __future__ import annotations
-
 import csv
 import json
 import resource

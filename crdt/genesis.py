@@ -7,8 +7,6 @@ same changes, and different values merge as any concurrent writes do.
 For that reason the operations that are written for a given value must never change.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Keeps the pages of a large result in a temporary file, so that a loop over a table needs little memory."""
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable
 from functools import partial

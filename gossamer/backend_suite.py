@@ -8,8 +8,6 @@ pytest -p gossamer.backend_suite --pyargs gossamer.backend_suite --backend packa
 These tests run under the user's pytest settings, so they must not rely on ours, such as ``asyncio_mode``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import AsyncIterator

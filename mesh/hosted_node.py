@@ -1,7 +1,5 @@
 """The node of ``Client(data=…, node=True)``. Only a process that becomes the host needs this module."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

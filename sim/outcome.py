@@ -1,7 +1,5 @@
 """The outcome of a scenario with one seed: what failed, where, and under which faults."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

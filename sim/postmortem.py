@@ -1,7 +1,5 @@
 """Explains the failure of a world: how each program has ended, or where it waits."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """The program that runs on a simulated machine: ``mesh.Node``, or your own."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Protocol, cast
 

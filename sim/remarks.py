@@ -1,7 +1,5 @@
 """Formats the notes that accompany the result of a run: logged errors, and warnings about what was not tested."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from collections import Counter, deque

@@ -1,7 +1,5 @@
 """Runs a simulated world: for a time, until a condition holds, or until a coroutine ends."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import inspect

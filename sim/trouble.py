@@ -3,8 +3,6 @@
 The faults of a single machine are in ``node.py``.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence

@@ -128,6 +128,7 @@ NEVER_FAST = (
     "tests/released/",
     "tests/sim/libraries/",
     "tests/test_pyinstaller.py",
+    "tests/test_annotations.py",
     "tests/test_source_rules.py",
     "tests/test_packages.py",
     "tests/test_stages.py",

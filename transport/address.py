@@ -3,8 +3,6 @@
 An address is ``HOST:PORT``. An IPv6 host is in brackets, and a link-local one has its scope after ``%``.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Iterable

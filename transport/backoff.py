@@ -1,7 +1,5 @@
 """Exponential back-off with jitter, for everything that is tried again after a pause."""
 
-from __future__ import annotations
-
 from random import Random
 
 # A pause is shortened by up to this fraction, so that nodes that failed together do not retry together. It is never

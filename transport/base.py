@@ -4,8 +4,6 @@ Production (``transport.system_env``) and the simulator (``sim.machine.env``) bo
 int nanoseconds. Callbacks run on the event loop, one at a time, never inside the call that caused them.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager

@@ -1,7 +1,5 @@
 """A dict with a size limit, for caches and for tables whose keys are chosen by peers."""
 
-from __future__ import annotations
-
 
 class BoundedDict[K, V](dict[K, V]):
     """Drops its oldest key when it exceeds ``size_max``. As in any dict, assigning to a key does not make it newer.

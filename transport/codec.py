@@ -12,8 +12,6 @@ Where bytes are never compared, a value may have the extended form: the same bou
 and keys in their own order.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import sys

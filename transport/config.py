@@ -1,7 +1,5 @@
 """Settings of dialling and accepting (``dialing/``)."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from math import inf
 

@@ -1,7 +1,5 @@
 """The part of ``Env`` through which the processes of one machine share a data directory."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from pathlib import Path

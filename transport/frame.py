@@ -19,8 +19,6 @@ the 16-byte id under which they were signed. Prefixed frames stay on disk, and a
 from a link.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ A node's id is its public key, so a signature can be checked without any directo
 a log. The pair (key, log id) is the log's origin, and the text form of the origin is the actor in the CRDTs.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from collections.abc import Callable, Hashable

@@ -4,8 +4,6 @@ Any reader of the file can impersonate the node, so a file that others can read 
 be private, the node logs a warning and starts. The file holds the id beside the seed, which makes damage detectable.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import contextlib

@@ -11,8 +11,6 @@ full lane refuses a frame. A message above 64 KiB holds only one frame, so that 
 Credit and limits count a packed frame by its unpacked size.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass
 from functools import lru_cache

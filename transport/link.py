@@ -8,8 +8,6 @@ On a slow network, the probes of a sender wait behind its data, in buffers that 
 much and has nothing to send sends receipts, by which the sender knows that it is alive.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -7,8 +7,6 @@ order, in a later turn of the loop and after ``delay_ns()``. About ``wire_bytes`
 one end has given up. ``reset`` closes their connections.
 """
 
-from __future__ import annotations
-
 import errno
 import hashlib
 from collections import deque

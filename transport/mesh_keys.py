@@ -4,8 +4,6 @@ The tag is public, and distinguishes the meshes on a LAN. The mesh id depends on
 frame. So a frame from an open mesh, or from one with another secret, fails verification.
 """
 
-from __future__ import annotations
-
 import base64
 import codecs
 import functools

@@ -1,7 +1,5 @@
 """Lets a coroutine await ``Env.offload``. Unlike ``asyncio.to_thread``, this uses the node's own threads."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

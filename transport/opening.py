@@ -4,8 +4,6 @@
 owner's decision. It works by callbacks, without tasks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Compresses frames for links that leave the local network. Each frame is compressed alone, with raw deflate."""
 
-from __future__ import annotations
-
 import zlib
 
 PACKED_FROM = 1024  # bytes; compressing a smaller frame would not save a packet

@@ -16,8 +16,6 @@ SPAKE2's identities are the keys of the two nodes. The transcript is Offer, Star
 is the joiner's key confirmation, and the encryption is the member's. Nothing depends on TLS.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import re

@@ -1,7 +1,5 @@
 """Collects a large value, such as a snapshot, from its parts. The caller need not know whether it fits into memory."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable, Iterable
 from typing import TypeAlias

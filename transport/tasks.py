@@ -1,7 +1,5 @@
 """Starts, cancels and inspects asyncio tasks, and resolves the futures that they wait for."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine, Iterable, Iterator
 from contextvars import Context, ContextVar, copy_context

@@ -3,8 +3,6 @@
 With a fixed limit, overloaded machines repeat their handshakes for minutes, and each repeat adds to their load.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from gossamer.transport.base import SECOND, Env, Timer

@@ -4,8 +4,6 @@ A mark has no effect on a real machine. The simulator skips idle time by postpon
 stops for each timer without a mark. So a missing mark only makes a simulation slow, while a wrong one makes work late.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Measures, and then writes the page, its plots and the figures of the README."""
 
-from __future__ import annotations
-
 import argparse
 
 from bench.performance import page, plots

@@ -5,8 +5,6 @@ A reference without a name leaves its cell empty. ``{bench: what = a}`` is the f
 ``{bench: what, *}`` a row's cells for each way to a node.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

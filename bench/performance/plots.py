@@ -1,7 +1,5 @@
 """Draws our figures beside those of the references, as bar charts."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import matplotlib

@@ -1,7 +1,5 @@
 """One run of the benches that the page shows, with the machine and the versions."""
 
-from __future__ import annotations
-
 import json
 import os
 import platform

@@ -4,8 +4,6 @@
 programs instead, and exits with 1 if one fails. The counts do not depend on the machine.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 from concurrent.futures import ProcessPoolExecutor

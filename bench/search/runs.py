@@ -1,7 +1,5 @@
 """One search for one bug. It is not in ``__main__.py``, which the workers of a pool import only if they are forked."""
 
-from __future__ import annotations
-
 import argparse
 import logging
 import math

@@ -4,8 +4,6 @@ In memory an actor is its index in the document's ``ActorTable``. In a change it
 which ``Needs`` checks. In a snapshot it is a rank (see ``ranks``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from typing import Any

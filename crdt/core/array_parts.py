@@ -3,8 +3,6 @@
 One call that decodes 100 MB, or only passes over it, holds the interpreter for 0.1 s or more.
 """
 
-from __future__ import annotations
-
 import codecs
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache

@@ -4,8 +4,6 @@ Deleting one record changes its whole block. The delta of the new block takes on
 fits on a disk that has no free space for both blocks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import compress
 

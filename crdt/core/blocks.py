@@ -13,8 +13,6 @@ Blocks of format 5 lack their number, rows and the flags ``OF_VALUE``. Their ent
 Source  content-defined chunking, Muthitacharoen et al. 2001 (LBFS), applied to sorted keys as in Noms' prolly trees.
 """
 
-from __future__ import annotations
-
 import hashlib
 import zlib
 from array import array

@@ -17,8 +17,6 @@ discarded. To *freeze* an object is to convert it to plain values for a snapshot
 Source  Bieniusa et al. 2012 (arXiv:1210.3368); Almeida, Shoker, Baquero 2018, doi:10.1016/j.jpdc.2017.08.003.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, ClassVar, Protocol, TypeAlias

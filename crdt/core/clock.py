@@ -5,8 +5,6 @@ number``. Dots of one actor compare like their sequence numbers. Never order the
 numbers differ between replicas.
 """
 
-from __future__ import annotations
-
 from collections.abc import ItemsView, Iterator, Mapping
 from typing import Any, TypeAlias
 

@@ -4,8 +4,6 @@ Anything else is refused. Code pages use the same bytes for different letters, s
 "Dvořák" into "Dvoøák". Line ends stay as they are, since a cell of a table may contain them.
 """
 
-from __future__ import annotations
-
 import codecs
 import json
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """The event that watchers receive for a change: a path and its new value. ``engine.events`` computes it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, TypeAlias
 

@@ -4,8 +4,6 @@ They follow wall time, so the later write usually wins. A wrong clock can change
 choose the same one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 LOGICAL_BITS = 16

@@ -7,8 +7,6 @@ Marks are stored in ordinary maps, so they need no operations of their own. Valu
 them out.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from typing import Any

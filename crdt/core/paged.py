@@ -13,8 +13,6 @@ An object that ``get`` returns from a lower layer is a temporary copy. It stays 
 few that were read last, which is long enough for a handle to find it, write to it and look at it again.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, MutableMapping, Sequence
 from heapq import merge

@@ -4,8 +4,6 @@ The index of an element changes, so a path has its ``Name`` instead. An operatio
 key is a bare string, and the actor of a name is a number.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, TypeAlias
 

@@ -3,8 +3,6 @@
 Actor numbers would not do: they differ between replicas, and equal states must have equal bytes.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections.abc import Sequence
 from operator import gt

@@ -4,8 +4,6 @@ For most types the latest dot of each actor suffices. A counter keeps only a tot
 increments, so the removal also carries the totals that it has seen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TypeAlias
 

@@ -3,8 +3,6 @@
 Programs import them from ``gossamer``.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 __all__ = ["MayHaveHappened", "MeshError", "NotPermitted", "TryAgain", "UsageError", "ValueRefused"]

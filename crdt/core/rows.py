@@ -13,8 +13,6 @@ only a byte for each, which is its distance from ``seq``. ``lists`` has the inde
 Every body that can be a row is one, so that equal entries have equal bytes. Blocks of format 5 have only general ones.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from itertools import chain, repeat, starmap

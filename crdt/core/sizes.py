@@ -4,8 +4,6 @@ An encoder copies a part as often as the value refers to it. So a few hundred by
 memory before their size is known. The count is a lower bound of the MessagePack, and the caller checks the exact size.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from datetime import date, datetime, time
 from itertools import chain

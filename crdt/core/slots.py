@@ -4,8 +4,6 @@ Two replicas may concurrently create objects of different types under one key, a
 So the *slot* of a key holds one object of each type, and all replicas choose the same one as the visible one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from operator import methodcaller
 from typing import Any, TypeAlias

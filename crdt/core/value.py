@@ -5,8 +5,6 @@ MessagePack bytes, with the shortest integers and lengths, 64-bit floats and sor
 Unlike in Python, 1, 1.0 and True are therefore three different values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from operator import eq
 from typing import Any, TypeAlias

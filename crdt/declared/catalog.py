@@ -9,8 +9,6 @@ The same statement then gets the next field.
 The record ``USER_VERSION`` has a field that is named by the number. Of concurrent ones, the highest counts.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from itertools import chain, count
 from typing import NamedTuple

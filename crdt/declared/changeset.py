@@ -1,7 +1,5 @@
 """What a SQL transaction has changed, as a connection sends it to its node. ``commit`` writes it."""
 
-from __future__ import annotations
-
 from typing import Any, Literal
 
 import msgspec

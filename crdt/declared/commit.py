@@ -1,7 +1,5 @@
 """Writes the changeset of a SQL transaction to a document."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator
 from itertools import chain, islice, repeat
 from typing import Any, NamedTuple

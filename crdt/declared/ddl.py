@@ -3,8 +3,6 @@
 The functions expect a statement that SQLite accepts, and may raise ``ValueError`` or ``IndexError`` for any other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

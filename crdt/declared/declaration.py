@@ -4,8 +4,6 @@ Replicas that are apart may each create the table, and with different columns. I
 constraints, except that a column may be NULL if a row from another declaration would have no value for it.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable, Sequence
 from contextlib import closing

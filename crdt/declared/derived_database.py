@@ -1,7 +1,5 @@
 """Keeps a SQLite database equal to the declared tables of a document. It can always be derived again."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial

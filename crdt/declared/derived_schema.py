@@ -5,8 +5,6 @@ then *loose*: its index leaves out all rows of a group but one, and a second ind
 still refuses a further duplicate, and an upsert still finds its conflict. The rows that are left out are *twins*.
 """
 
-from __future__ import annotations
-
 import hashlib
 import sqlite3
 import weakref

@@ -4,8 +4,6 @@ As for the mirror (``tables.index``), the rows match a list of blocks except for
 content. So whatever has happened since, only those ids and the blocks that differ have to be read again.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, islice

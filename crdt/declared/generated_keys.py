@@ -5,8 +5,6 @@ below 2**53, which JavaScript can hold. Random low bits would collide within hou
 replicas that have never met have drawn the same one.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection, Iterable, Iterator
 from itertools import count

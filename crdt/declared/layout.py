@@ -1,7 +1,5 @@
 """The stored columns and the key of a declared table, as SQLite reports them, and the ids that follow from keys."""
 
-from __future__ import annotations
-
 import json
 import re
 import sqlite3

@@ -4,8 +4,6 @@ Without them, ``SET email = lower(email)`` could lose to the same migration of a
 an earlier migration.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from gossamer.crdt.tables.declared_merges import RowMerge

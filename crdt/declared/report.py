@@ -1,7 +1,5 @@
 """Lists what merges have left in the declared tables of a document, for a person to repair."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections import Counter
 from itertools import groupby

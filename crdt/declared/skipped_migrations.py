@@ -11,8 +11,6 @@ The marks of the catalog have these sections for it:
 - ``revisions/ID`` lists the revisions of Alembic that it has passed, which have no order of their own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import NamedTuple

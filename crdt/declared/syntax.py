@@ -1,7 +1,5 @@
 """Gives the tokens of a statement the little structure that is needed here: parentheses, commas and names."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple, TypeAlias
 

@@ -1,7 +1,5 @@
 """Writes the records of one declared table as the rows of a derived database."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Sequence
 from contextlib import closing

@@ -8,8 +8,6 @@ finds and merges them. A replica that deletes or replaces the default writes ``V
 then removed, and only the edits that were made to it remain.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from itertools import groupby

@@ -4,8 +4,6 @@ A deletion leaves no tombstone, so a deleted default looks like one that was nev
 metadata register, distinguishes the two.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator
 from contextlib import suppress
 from typing import Any

@@ -12,8 +12,6 @@ The copy to which a replica carries edits may itself be withdrawn meanwhile, in 
 replica notes that copy in a mark, and then carries what has survived there once more.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import Counter as Tally
 from collections.abc import Collection, Hashable, Iterable, Iterator

@@ -4,8 +4,6 @@ A default has up to four. "declared" records whether it was replaced, "copies" w
 "removed" which of its elements the program has removed, and "carried" to which copy the edits of another were moved.
 """
 
-from __future__ import annotations
-
 from typing import Any, Literal, TypeAlias
 
 from gossamer.crdt.core.clock import INDEX_MASK

@@ -5,8 +5,6 @@ metadata registers (``marks``) reveal both cases, and ``engine.stale`` notes whi
 ordinary writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 

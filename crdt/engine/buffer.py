@@ -4,8 +4,6 @@ The buffer is bounded, since a peer can send changes whose dependencies never co
 refused before any of it is applied, so the caller can fetch what is missing and simply repeat the call.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable, Iterable, Mapping
 

@@ -12,8 +12,6 @@ The frame has the actor, the first sequence number and the first timestamp. The 
 Decoding checks every operation, so that applying a change cannot fail halfway.
 """
 
-from __future__ import annotations
-
 import functools
 import operator
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Converts the storage blocks of large maps between format versions, without changing their entries."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from gossamer.crdt.core.blocks import Block, Format, Read, Write, converted

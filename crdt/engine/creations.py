@@ -4,8 +4,6 @@
 a change sees ordinary ones. Under unused ids of a paged table, their result is stored as rows, and no object is made.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from itertools import accumulate, chain

@@ -3,8 +3,6 @@
 That runs on the event loop, so each step is short, however large the documents are.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import partial
 from itertools import repeat

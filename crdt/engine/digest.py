@@ -4,8 +4,6 @@ Encoding costs far more than hashing. So the bytes of each top-level key are cac
 state's memory, and only the changed keys are encoded again. Paged maps are read each time.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Iterator, Sequence
 

@@ -5,8 +5,6 @@ one sequence number. Other actors may already have written changes that depend o
 for ever.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

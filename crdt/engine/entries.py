@@ -1,7 +1,5 @@
 """Encodes the objects under one key of a large map as an entry of a block, and checks the entries of peers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import chain, compress, islice
 from typing import Any

@@ -1,7 +1,5 @@
 """Undoes the writes of a transaction that put or remove whole entries of a table, and so have no object to restore."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from gossamer.crdt.core.slots import Slot

@@ -3,8 +3,6 @@
 Events are read from the state and not from the operations, since an operation may lose against a concurrent one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial, wraps

@@ -4,8 +4,6 @@ Honest operations commute. Forged ones need not, and no replica can recognise th
 elements by which a concurrent one would be judged, and a snapshot can contain anything. So replicas compare the result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from hashlib import blake2b
 from typing import NamedTuple

@@ -10,8 +10,6 @@ possible. So the clean-up does only this:
 Both are operations in the log, so equal clocks still mean equal states.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from operator import attrgetter
 from typing import NamedTuple

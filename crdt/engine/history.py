@@ -1,7 +1,5 @@
 """Keeps the changes of a document, so that a replica that lacks a few need not be sent a whole snapshot."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 

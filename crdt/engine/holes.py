@@ -15,8 +15,6 @@ And if a writer's earlier edits of an object were lost, its later edits of that 
 register.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise

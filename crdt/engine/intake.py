@@ -6,8 +6,6 @@ missing. ``_apply_run`` does the bookkeeping for such a batch only once, and ``a
 without a call. ``tests/crdt/test_fast_paths.py`` checks that the three agree.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Finds the keys that a join has changed. A snapshot has no operations, so values are compared before and after."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from gossamer.crdt.core.actors import ActorTable

@@ -1,7 +1,5 @@
 """Converts values to JSON text and back without loss. What JSON lacks is an object whose only key begins with ``$``."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 import json

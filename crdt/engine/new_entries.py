@@ -7,8 +7,6 @@ The operations are ordinary ones, and each replica recognises them by itself. So
 the wire, as flat ones have (``creations``), and no replica has to know how another one stores them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """A compact encoding for consecutive additions to a set, in which a change has the set's path only once."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import groupby
 from typing import Annotated, Any

@@ -11,8 +11,6 @@ A map is paged once it has many entries. Tables are also paged by their bytes: t
 common limit. Other maps are not, since one entry may be a long text or list, which each read would have to decode.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain, pairwise

@@ -4,8 +4,6 @@ A *part* is a ``Creations``, or a list of the ordinary operations between two of
 the sequence of all those operations, so only code that wants to stay quick has to know of it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, groupby
 from typing import Any

@@ -11,8 +11,6 @@ An operation relies on its log in three ways, which have to be spelled out in th
   change that needs more rights than the moved changes have granted is left out, as a whole.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 

@@ -13,8 +13,6 @@ If the retired writer does return, its later changes are refused with ``LogClose
 replica, and continues under a new actor.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import ClassVar
 

@@ -4,8 +4,6 @@ One edit rewrites its whole block, and one delete may free a large record. So th
 either figure.
 """
 
-from __future__ import annotations
-
 from itertools import chain, islice
 from typing import NamedTuple
 

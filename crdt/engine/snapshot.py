@@ -12,8 +12,6 @@ HLC. Actors stay in the clock for ever, so they are stored compactly:
 top-level map, as a list of ``[key, type, content]``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from heapq import merge

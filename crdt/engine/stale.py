@@ -1,7 +1,5 @@
 """Tracks which records and defaults have changed, so that only those are indexed or repaired again."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Protocol
 

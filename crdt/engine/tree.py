@@ -7,8 +7,6 @@ A local write is checked against the types on its path (``target``). A remote on
 concurrent object of another type, so both are kept.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import reduce
 from itertools import pairwise

@@ -7,8 +7,6 @@ A change lists its dependencies as a difference: only the actors that have advan
 A whole vector clock in each change would grow with the number of writers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Final, cast

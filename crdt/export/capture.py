@@ -1,7 +1,5 @@
 """Reads a document for an export. A top-level map may be huge, so it is read one entry at a time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain, islice, repeat, takewhile
 

@@ -1,7 +1,5 @@
 """The in-memory form of an export: the visible values of a document with their types, and without their history."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, TypeAlias
 

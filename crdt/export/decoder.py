@@ -1,7 +1,5 @@
 """Parses and validates an export. Top-level maps and table metadata go to a spool, which may spill to disk."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field

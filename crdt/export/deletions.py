@@ -1,7 +1,5 @@
 """Finds what a restore would delete, at any depth."""
 
-from __future__ import annotations
-
 from bisect import insort
 from collections import Counter
 from collections.abc import Iterable, Iterator

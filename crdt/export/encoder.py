@@ -4,8 +4,6 @@ An object is a map, an array is a list, and anything else is a plain value. Othe
 only key begins with ``$``. ``docs/guides/export-import.md`` lists them.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import math

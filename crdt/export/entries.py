@@ -4,8 +4,6 @@ A file may have them in any order. So this is an external merge sort: they are w
 merges the runs.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterable, Iterator
 from heapq import merge

@@ -1,7 +1,5 @@
 """Exports and restores the records of a table with their metadata, such as tombstones (``crdt.tables.reading``)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import groupby
 from typing import Any, Literal, NamedTuple

@@ -1,7 +1,5 @@
 """Makes a document equal to an export, and reports what that has changed."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Generator, Iterator
 from dataclasses import dataclass, field

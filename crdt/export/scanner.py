@@ -4,8 +4,6 @@ The ``json`` module parses each value, so the same texts are valid as for ``json
 caller walks with ``members`` are parsed here. One call for the whole file would keep all other threads waiting.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

@@ -3,8 +3,6 @@
 It checks every limit of a document, so that no write of a restore is refused for its value.
 """
 
-from __future__ import annotations
-
 import base64
 import math
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Each write fits a change. The generators yield where the document may change bef
 a list or a text, whose indices would shift.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any
 

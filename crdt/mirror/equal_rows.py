@@ -1,7 +1,5 @@
 """Finds the rows of a table's SQLite copy that may be equal in some columns, through an index on those (``unique``)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import chain
 

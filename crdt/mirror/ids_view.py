@@ -5,8 +5,6 @@ rows are still the old ones. Most views are gone by then. A node detaches them a
 could use neither the parent's files nor its locks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, KeysView
 from contextlib import suppress
 from itertools import islice

@@ -1,7 +1,5 @@
 """The records that a query index has yet to read: to follow writes, or to check its rows."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from itertools import repeat
 from typing import TypeAlias

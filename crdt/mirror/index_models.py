@@ -1,7 +1,5 @@
 """The models with which a table is in use, and so the columns and the SQLite indexes that its copy needs."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 import msgspec

@@ -4,8 +4,6 @@ SQLite decides only what it decides as Python would. A record with a mark in a c
 and so is each candidate if a condition or the order needs Python. The reader decides those.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain

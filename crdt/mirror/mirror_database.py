@@ -5,8 +5,6 @@ A note is what a later process needs to continue with the rows, after its checks
 All changes are one transaction until ``commit``. The methods raise ``Failure``.
 """
 
-from __future__ import annotations
-
 import marshal
 import sqlite3
 import zlib

@@ -8,8 +8,6 @@ Size and id sort like positions in blocks. The rows have rowids, since older ver
 for a join on any other table.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Runs a short statement in the thread of its caller, who has the record classes. Functions raise ``NotCurrent``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The functions that statements have besides those of SQLite: ``casefold``, ``unaccent`` and ``decimal_sum``."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from decimal import MAX_PREC, Context, Decimal

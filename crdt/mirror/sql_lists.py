@@ -7,8 +7,6 @@ A list stays one parameter of JSON text, so its length does not change the state
 carry exactly is *boxed*: it becomes an object with the item's MessagePack.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Converts the rows of an SQL result to dicts, or to instances of the caller's class."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta

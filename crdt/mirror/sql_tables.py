@@ -1,7 +1,5 @@
 """How a table appears in SQL: the model through which it is read, its columns, and the parameters for them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, KeysView, Sequence, ValuesView
 from functools import lru_cache
 from typing import Any, NamedTuple

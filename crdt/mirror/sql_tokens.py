@@ -1,7 +1,5 @@
 """Splits SQL into tokens by SQLite's rules (its ``tokenize.c``), so that no string or comment is mistaken for code."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple

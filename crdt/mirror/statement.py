@@ -5,8 +5,6 @@ compiled in an empty database that has only the views which the caller may read.
 and so it cannot name any table of the mirror.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Runs a checked statement (``statement``) on a connection to the mirror, where each table is a temporary view."""
 
-from __future__ import annotations
-
 import marshal
 import sqlite3
 from collections import Counter

@@ -1,7 +1,5 @@
 """Describes the records of a table by their blocks, so that a saved copy of them can find what has changed since."""
 
-from __future__ import annotations
-
 from gossamer.crdt.core.blocks import unshared
 from gossamer.crdt.core.marks import DEFAULT_MARKS
 from gossamer.crdt.core.paged import blocks_of, keys_in_memory

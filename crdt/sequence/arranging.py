@@ -1,7 +1,5 @@
 """Finds the fewest moves that bring a list into another order, so that sorting it writes few operations."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator
 

@@ -5,8 +5,6 @@ that. In memory, the elements of each actor are instead numbered from 1, so that
 span.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_right
 from collections.abc import Iterator

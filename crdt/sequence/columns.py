@@ -14,8 +14,6 @@ A list adds its moves and its objects. A snapshot comes from a peer, so decoding
 order. The work is done in portions, since one long call into C would block all other threads.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from heapq import merge
 from itertools import accumulate, pairwise

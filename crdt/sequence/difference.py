@@ -1,7 +1,5 @@
 """Diffs two versions of a text into small edits. Unlike a full replacement, these merge with concurrent edits."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Sequence

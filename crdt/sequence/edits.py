@@ -11,8 +11,6 @@ The id of an element is its actor, the sequence number of its insertion, and its
 the parent and the side at which an insertion is attached to the tree (``fugue``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from operator import itemgetter
 from typing import Annotated, Any, TypeAlias

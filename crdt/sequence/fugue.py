@@ -12,8 +12,6 @@ inside it, so it has children only to the left of its first element and to the r
 Source: Weidner and Kleppmann 2023, "The Art of the Fugue" (arXiv:2305.00583), Algorithm 1.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Finds where the span of an element begins, and which leaf has it if it is packed, in 12 B for each span."""
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence

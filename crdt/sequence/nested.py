@@ -8,8 +8,6 @@ A removal takes out of an object only what its author had seen. A concurrent wri
 visible again, with only that write in it. Such an element is called *revived*.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Annotated, Any, ClassVar, NamedTuple
 

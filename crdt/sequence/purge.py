@@ -21,8 +21,6 @@ its orphans. Replicas that differ for that reason detect it by their fingerprint
 A purge removes all that it names, even elements that are visible.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, ClassVar

@@ -1,7 +1,5 @@
 """The CRDT state of a text or list: adds deletion, undo, snapshots and purges to the ``fugue`` tree."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any, ClassVar
 

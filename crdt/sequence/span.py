@@ -3,8 +3,6 @@
 A span takes about 170 B as an object. Packed with its neighbours, it takes about 12 B besides its content.
 """
 
-from __future__ import annotations
-
 import zlib
 from typing import Any, TypeAlias
 

@@ -8,8 +8,6 @@ packed into bytes, and the next look-up that reaches it unpacks it. That changes
 A caller must therefore hold no span while it calls ``pack`` or ``pack_unused``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from operator import attrgetter
 from typing import Any

@@ -3,8 +3,6 @@
 The cursor carries their names, so the sequence keeps nothing for it, and it works on any replica at any later time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ have purged it. It was purged if the clock of that side includes it. So ``align_
 side's purges on the other, which also gives both the same numbers, and then ``unite`` takes the union.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache

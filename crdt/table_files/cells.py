@@ -1,7 +1,5 @@
 """Parses the text of an imported cell into a value of its field's type."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from contextlib import suppress

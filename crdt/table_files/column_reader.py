@@ -1,7 +1,5 @@
 """Parses one column of an imported file in batches, and tracks the number and date format that its cells share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from decimal import Decimal
 from typing import Any

@@ -1,7 +1,5 @@
 """Maps the fields of a record class to the columns of a file: their names, and the types of their cells."""
 
-from __future__ import annotations
-
 import unicodedata
 from collections.abc import Collection
 from dataclasses import dataclass

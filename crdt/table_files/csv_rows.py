@@ -4,8 +4,6 @@ The separator is the one that gives the best header. ``csv.Sniffer`` guesses it 
 commas for separators.
 """
 
-from __future__ import annotations
-
 import csv
 import io
 import re

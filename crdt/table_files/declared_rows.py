@@ -4,8 +4,6 @@ There is no model to guide it. So a cell of CSV is stored as SQLite would store 
 a number or bytes like that.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, suppress

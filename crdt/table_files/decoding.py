@@ -1,7 +1,5 @@
 """The text of a table file, which is read in several passes."""
 
-from __future__ import annotations
-
 import codecs
 from collections.abc import Iterator
 

@@ -8,8 +8,6 @@ A spreadsheet that splits at semicolons ignores our quotes. So a formula also ge
 tab or a line end. There, a sign counts only if a call or a reference follows, so a list with dashes stays as it is.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

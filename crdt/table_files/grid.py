@@ -3,8 +3,6 @@
 The names that the model expects decide which row is the header.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Detects duplicate ids in an imported file. It uses a temporary database, since they may not fit into memory."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Sequence
 

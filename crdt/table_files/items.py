@@ -4,8 +4,6 @@ Such a file has the stored values, and an item stores no empty collection. So ea
 (``tables.item_marks``) lists the empty ones under the key ``EMPTIED``. An import gives its other fields their defaults.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from gossamer.crdt.core.value import Value

@@ -1,7 +1,5 @@
 """Finds the rows of a JSON array of objects, or of JSON Lines."""
 
-from __future__ import annotations
-
 import io
 import json
 import re

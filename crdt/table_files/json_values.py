@@ -3,8 +3,6 @@
 This uses ``json``, since msgspec keeps the last of two equal keys in silence.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import math

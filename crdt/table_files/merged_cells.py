@@ -1,7 +1,5 @@
 """Gives each row of a merged cell its value. A workbook stores that only in the top left cell."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 Its cells are not at fault, and the advice to fill them would turn it into a record.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import groupby
 

@@ -3,8 +3,6 @@
 openpyxl does not apply formats. Their syntax is in ECMA-376, part 1, section 18.8.31.
 """
 
-from __future__ import annotations
-
 import operator
 import re
 from functools import lru_cache

@@ -4,8 +4,6 @@
 precedence. Otherwise the other columns of numbers count, if they agree.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Collection, Iterable, Sequence

@@ -1,7 +1,5 @@
 """The errors of a table import. Each has its row and column in the file, a description and a remedy."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

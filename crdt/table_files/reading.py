@@ -4,8 +4,6 @@ The file is read in passes. The first ones find the encoding, the header, and th
 are written; each ends as soon as it can. The last one makes the records. Only its end shows that the file is good.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass

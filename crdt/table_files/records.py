@@ -1,7 +1,5 @@
 """Converts the rows of an imported file to records, and validates them with the table's model."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A format-independent view of an imported file's rows, and the matching of its header to the fields of a model."""
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass

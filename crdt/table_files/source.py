@@ -1,7 +1,5 @@
 """A file that is read in several passes, each from its beginning, so that it need not fit into memory."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable, Iterator
 from typing import IO

@@ -1,7 +1,5 @@
 """Finds the rows of a table in a SQLite file."""
 
-from __future__ import annotations
-
 import base64
 import sqlite3
 from collections.abc import Iterator

@@ -4,8 +4,6 @@
 comes first: no regional format of spreadsheets has them after a leading month. The user can state any other format.
 """
 
-from __future__ import annotations
-
 import re
 import warnings
 from collections.abc import Iterable

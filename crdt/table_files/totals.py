@@ -1,7 +1,5 @@
 """Detects the rows of totals in an imported file. Imported as records, they would double each sum."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Converts Excel cells to the text that CSV would have. Numbers, dates and errors get classes of their own."""
 
-from __future__ import annotations
-
 import re
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal

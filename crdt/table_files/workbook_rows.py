@@ -4,8 +4,6 @@ openpyxl streams the rows, where calamine would load a whole sheet. It is slow, 
 in a single pass. It keeps the distinct texts of the workbook in memory.
 """
 
-from __future__ import annotations
-
 import errno
 import pickle
 import re

@@ -1,7 +1,5 @@
 """Refuses a workbook that would take too much memory, before openpyxl loads any of it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from zipfile import ZipFile, ZipInfo

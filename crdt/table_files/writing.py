@@ -1,7 +1,5 @@
 """Writes records as CSV or JSON Lines, so that importing the file gives the same records."""
 
-from __future__ import annotations
-
 import base64
 import csv
 import io

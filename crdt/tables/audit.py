@@ -4,8 +4,6 @@ A record that the class has written is stored as the class shows it. One from an
 merge, may be refused or converted. So each process checks each record once, and again after each change of it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 

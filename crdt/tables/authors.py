@@ -4,8 +4,6 @@ A register stores both. Counters, sets, lists and texts store no time, and a rem
 such a field also writes ``changed/ID/FIELD``, a hidden register of which only the author and the timestamp count.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 

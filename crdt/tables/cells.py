@@ -4,8 +4,6 @@ A *cell* is a value as SQL sees it. Different values can share one, since SQLite
 cell is *exact* if it stands for its value alone. The exact cells of one class compare as their values do.
 """
 
-from __future__ import annotations
-
 import math
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal

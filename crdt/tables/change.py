@@ -1,7 +1,5 @@
 """The change objects that a table returns and its watches deliver: the old record, the new one, and the writer."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A column depends only on the key, the type and the default of its field. So it n
 describe a field alike share its column.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from contextlib import suppress

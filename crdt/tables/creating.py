@@ -4,8 +4,6 @@ Under an unused id there is nothing to look up, to compare or to remove. So the 
 value alone. They are those of ``writing``, which creates all other records.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import lru_cache
 from typing import Any

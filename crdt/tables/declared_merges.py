@@ -18,8 +18,6 @@ so they yield to the work of users elsewhere as its initial rows do (``Generatio
 reason, its migrations drop no table of an earlier machine, and delete none of its rows without a replacement.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import IntEnum
 

@@ -4,8 +4,6 @@ Their statements are in the table ``CATALOG``, in one record for each. ``DROP TA
 name stays reserved: the rows that other replicas have added meanwhile are never taken for records of a class.
 """
 
-from __future__ import annotations
-
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.marks import RECORDS, TABLE_MARKS
 from gossamer.crdt.engine.writer import DocumentWriter

@@ -1,7 +1,5 @@
 """Says for each field of a record class how far the columns of its outline agree with the class."""
 
-from __future__ import annotations
-
 from enum import Enum
 from functools import lru_cache
 from inspect import getattr_static, isdatadescriptor, isfunction, ismemberdescriptor

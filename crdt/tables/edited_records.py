@@ -4,8 +4,6 @@ The edit then continues from the stored version. Otherwise it would write its ch
 another object is a copy of it cannot be known, so an edit whose change that one has stored too is refused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Mapping
 from typing import Any, Protocol
 from weakref import WeakValueDictionary

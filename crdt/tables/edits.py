@@ -6,8 +6,6 @@ identity, so ``matching`` must first pair the items of the versions.
 Outside a transaction, it writes as many changes as the size of the difference needs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import groupby

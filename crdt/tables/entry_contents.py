@@ -4,8 +4,6 @@ Each function returns None for an entry of which a delete may leave something, s
 entry (``core.rows``) of a usual form is examined without building its objects.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple

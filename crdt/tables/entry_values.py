@@ -4,8 +4,6 @@ It knows only the usual forms: each object is alone under its key and has a valu
 write, and a list of items is as it was inserted. ``reading`` handles all others, and defines the result.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from operator import itemgetter
 from typing import Any

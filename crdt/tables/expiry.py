@@ -5,8 +5,6 @@ hide the records that a plain map writes later. Instead, each edit has a mark by
 creation is gone (``reading``). The next call removes these remnants.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Implements ``Table.fill``: backfills a new field, with a low timestamp that loses to every ordinary write."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from types import SimpleNamespace

@@ -5,8 +5,6 @@ In a paged table such a record is a row (``core.rows``), for which no object is 
 which handle all other records.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache

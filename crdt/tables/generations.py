@@ -14,8 +14,6 @@ A register has at most one write of each actor. So a mark belongs to the write o
 and whatever replaces one of them replaces both. Only ``follows`` can outlast its write, and an ordinary one ignores it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache

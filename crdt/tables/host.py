@@ -1,7 +1,5 @@
 """The logger, the locks and the temporary files that tables use. They are injected, so that ``crdt`` stays pure."""
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Callable
 from typing import Protocol

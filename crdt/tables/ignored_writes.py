@@ -5,8 +5,6 @@ prefers them then hides the new value. A value may also read back differently fo
 counter or a computed field. So a write is refused only if it would show in a record that is stored as it is shown.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from gossamer.crdt.core.errors import InvalidValue

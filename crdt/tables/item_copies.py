@@ -4,8 +4,6 @@
 the maps that it has gained. Repeating such an edit twice would add up, so one replica is responsible for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -13,8 +13,6 @@ Plain values have no place for marks. So an item that lacks a field lists it und
 table was opened with a model that has a default for it (``watch_defaults``). Other items are read as they are stored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache

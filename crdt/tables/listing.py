@@ -1,7 +1,5 @@
 """Records as MessagePack, which is how the mirror stores them, and the list of rows that a query returns."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, islice
 from operator import itemgetter

@@ -3,8 +3,6 @@
 Writes of different members merge, since neither can know of the other. On one member, the later write can be refused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from gossamer.crdt.core.errors import InvalidValue

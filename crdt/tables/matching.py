@@ -5,8 +5,6 @@ one is removed and one appended. Each such pairing is a *reading*. One edit alon
 so the likeliest one will do. Two edits of one list need more care: see ``merging``.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable, Hashable
 from functools import cache, partial

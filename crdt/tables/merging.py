@@ -5,8 +5,6 @@ an item that the other version has left alone is taken, an identical change coun
 Where a version does not show what became of an item, that item is *unclear*, and the other must have left it alone.
 """
 
-from __future__ import annotations
-
 import heapq
 from bisect import bisect
 from collections import Counter, defaultdict

@@ -6,8 +6,6 @@
 - ``used/TABLE`` exists once the table has had other rows than the initial ones of a version or revision.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import NamedTuple
 

@@ -8,8 +8,6 @@ not stored, and neither is a counter at 0, so reading adds those fields back. On
 lack (``item_marks``) gets its default instead.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from contextlib import suppress

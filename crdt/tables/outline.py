@@ -4,8 +4,6 @@ Validators cannot be sent. So the node checks only what the outline describes, a
 reader, which has the class and decides (``table_reader``).
 """
 
-from __future__ import annotations
-
 import dataclasses
 import operator
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Builds a model from a client's schema (``outline``), so that the node can validate and index stored records."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 from types import SimpleNamespace
 from typing import Any

@@ -8,8 +8,6 @@ A concurrent insertion loses its position, and a concurrent write into a purged 
 tombstone normally hides both. In a plain map they would be visible, so its deletes purge nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from gossamer.crdt.core.causal import Store

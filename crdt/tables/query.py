@@ -1,7 +1,5 @@
 """The semantics of table queries: how records are filtered, sorted and summed. ``lookup`` does the same in SQLite."""
 
-from __future__ import annotations
-
 import decimal
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass

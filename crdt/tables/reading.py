@@ -24,8 +24,6 @@ An edit that is concurrent with a delete leaves remnants in the map, which the m
 default, or was written through a plain map.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import lru_cache

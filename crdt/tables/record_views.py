@@ -1,7 +1,5 @@
 """The results of ``Table.values`` and ``Table.items``: the records of one moment, which are built a page at a time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, ItemsView, Iterator, ValuesView
 from functools import cached_property
 from itertools import chain

@@ -8,8 +8,6 @@ replaces anyway. While all concurrent writes there name a list, readers hide its
 field removes them. An ``edit`` or a ``save`` notes nothing, since two users who each append an item may mean two.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 from itertools import islice
 

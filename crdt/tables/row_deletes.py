@@ -4,8 +4,6 @@ The operations and their result are those of ``writing``, which deletes all othe
 conflicting marks, those whose parts were edited, and defaults.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import filterfalse
 from typing import Any, NamedTuple

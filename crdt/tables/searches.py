@@ -4,8 +4,6 @@ A node answers them from its mirror, a client in the node's directory from the m
 its member. A reader is a generator of requests (``Steps``), so the same code runs on all three.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Generator, Sequence
 from typing import Any, Literal, NamedTuple, TypeAlias
 

@@ -4,8 +4,6 @@ Models and dicts become maps, lists and sets keep their type, and all else is a 
 chooses a counter or a text instead, as in ``Annotated[int, Counter]``. A ``Form`` is a parsed annotation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from datetime import datetime, time
 from decimal import Decimal

@@ -4,8 +4,6 @@ A new spelling may be what the user wants, or only what a browser has made of a 
 stored, but loses to each write that the program has not seen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from contextlib import suppress
 from decimal import Decimal

@@ -8,8 +8,6 @@ SQLite's result:
     written     those that an open transaction of the caller has changed
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Generator, ItemsView, Iterable, Iterator, Mapping, Sequence, ValuesView
 from contextlib import suppress
 from functools import lru_cache

@@ -3,8 +3,6 @@
 A registered type may be stored in any format. So the audit leaves each record to Python whose cell is not that text.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import date
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network

@@ -1,7 +1,5 @@
 """Reports faults in a table's data: records that do not fit the model, and list items that need an id."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 
 from gossamer.crdt.core.errors import InvalidValue

@@ -1,7 +1,5 @@
 """Warns of a field that older records lack, and whose ``default_factory`` gives them another value at each read."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from copy import deepcopy

@@ -1,7 +1,5 @@
 """Computes the old and new version of a record for ``Table.save`` and ``Table.revert``, which write the difference."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from gossamer.crdt.core.errors import InvalidValue

@@ -7,8 +7,6 @@ An edit works with three versions of a value. The program began with ``old`` and
 ``now``. Only the difference between ``old`` and ``new`` is written, so that the edits of others stay.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial

@@ -1,7 +1,5 @@
 """The records of one table that a client's transaction has written, which lie over the stored ones in its reads."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

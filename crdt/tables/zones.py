@@ -7,8 +7,6 @@ So it is enough to find one stored time of the written kind. That is usually in 
 the first time in a field, and a write that is refused, read the whole table.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial

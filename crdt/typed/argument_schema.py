@@ -3,8 +3,6 @@
 Language models choose arguments by their descriptions. Gateways refuse unknown fields, so they need every accepted key.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Applies what pydantic puts into ``Annotated`` outside of a model: ``Field(le=10)``, ``PositiveInt``, validators."""
 
-from __future__ import annotations
-
 import warnings
 from collections.abc import Iterable
 from contextlib import suppress

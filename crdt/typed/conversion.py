@@ -4,8 +4,6 @@ msgspec converts each part that it supports. This module walks the others, above
 value does not name its class, so every option is tried.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import inspect
 import re

@@ -1,7 +1,5 @@
 """``Converter``: the conversion and the JSON schema of one type, with a cache."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import lru_cache
 from types import NoneType

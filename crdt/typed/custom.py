@@ -1,7 +1,5 @@
 """Custom types, stored through an encode and a decode function: registered types, numpy's, and datetime subclasses."""
 
-from __future__ import annotations
-
 import cmath
 import sys
 from collections.abc import Callable

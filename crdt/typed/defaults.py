@@ -3,8 +3,6 @@
 A factory such as ``uuid4`` gives another result in each conversion. Once that is stored, all readers get the same.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, NamedTuple

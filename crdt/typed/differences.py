@@ -4,8 +4,6 @@ msgspec and pydantic ignore unknown keys and coerce values without an error. Com
 callers reject a lossy conversion, and choose the best option of a union.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from enum import Enum

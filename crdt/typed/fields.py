@@ -3,8 +3,6 @@
 attrs and pydantic are optional, so their classes are recognised by their attributes.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import ipaddress
 import sys

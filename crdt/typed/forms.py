@@ -1,7 +1,5 @@
 """Parses a type annotation into a graph of ``Form`` nodes, from which converters and JSON schemas are built."""
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict, abc, defaultdict
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Evaluates type hints, also those that are text, generic, or not defined at run time."""
 
-from __future__ import annotations
-
 import re
 import sys
 from annotationlib import Format, get_annotations

@@ -3,8 +3,6 @@
 Programs and stored records depend on which values are converted here, so do not add support for more types.
 """
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any, get_type_hints
 

@@ -1,7 +1,5 @@
 """Builds pydantic models from what ``model_dump()`` wrote, also where their fields have aliases."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 It does not name classes: the reader's annotation decides what comes back.
 """
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Converts objects to plain values: None, numbers, text, bytes, lists and dicts."""
 
-from __future__ import annotations
-
 import gc
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal

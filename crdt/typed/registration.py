@@ -1,7 +1,5 @@
 """``register_type``: makes a custom class serialisable in messages, calls, tasks and stores."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from typing import Any

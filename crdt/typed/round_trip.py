@@ -1,7 +1,5 @@
 """Checks that a value survives being stored and read again, so that a loss is an error at the time of the write."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any

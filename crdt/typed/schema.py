@@ -3,8 +3,6 @@
 msgspec and pydantic describe the parts that they support. This module describes the rest, and combines the results.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import sys

@@ -3,8 +3,6 @@
 A schema may come from a peer, a stored task or an imported server. So it may be malformed, or refer to itself.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from types import NoneType
 from typing import Any, TypeAlias

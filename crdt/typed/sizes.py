@@ -1,7 +1,5 @@
 """Counts the size of a typed value before it is converted (``core.sizes``). Only fields that are stored count."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 from uuid import UUID

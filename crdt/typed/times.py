@@ -1,7 +1,5 @@
 """Converts the dates and times of other libraries, such as ``pandas.Timestamp``, to those of Python, and back."""
 
-from __future__ import annotations
-
 import sys
 from datetime import date, datetime, time, timedelta
 from enum import Enum

@@ -1,7 +1,5 @@
 """Checks a plain value against a JSON schema, on a node that does not have the type."""
 
-from __future__ import annotations
-
 import ipaddress
 import math
 import re

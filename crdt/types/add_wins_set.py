@@ -4,8 +4,6 @@ Each addition is stored with its dot, and a removal deletes only the dots that i
 addition survives. Elements are stored as canonical bytes (``raw``), so that lists and dicts can be elements too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any, ClassVar
 

@@ -7,8 +7,6 @@ Each actor has a *row* with the totals of its grants and transfers (``counter_ro
 removal of the counter has seen all its operations. That is unrelated to spending rights.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 

@@ -18,8 +18,6 @@ Only a type that keeps something after a removal also needs ``is_bottom``. Only 
 number needs ``rows``. For any other type, follow ``RegisterStore``, which has all methods of the list in one class.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Annotated, Any
 

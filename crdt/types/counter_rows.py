@@ -7,8 +7,6 @@ A row is *spent* when its baseline includes its last operation. An actor that fi
 that actor may discard the old row. No other may: the row's own actor may not have seen the removal, and continue it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, ClassVar, NamedTuple
 

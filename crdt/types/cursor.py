@@ -3,8 +3,6 @@
 An index becomes stale when another replica inserts or removes before it. A cursor names an element, so it stays valid.
 """
 
-from __future__ import annotations
-
 import operator
 from typing import Annotated, Any, ClassVar
 

@@ -1,7 +1,5 @@
 """Finds and removes elements of a list or text by their stable ids (``Name``), for tables and defaults."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import groupby
 

@@ -21,8 +21,6 @@ The type now replicates and is stored in snapshots, but exporting it raises ``In
 6. Give it a method and a public name: see "A value type" in ``CONTRIBUTING.md``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, ClassVar
 

@@ -3,8 +3,6 @@
 A deletion or a join may replace an object's store. So a handle keeps only the path, and finds the store at each use.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Iterator
 from typing import Any, ClassVar, Self

@@ -4,8 +4,6 @@ The state and the operations are in ``crdt/sequence``. An element is stored as b
 the byte ``OBJECT`` followed by the kind of a nested object.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress

@@ -4,8 +4,6 @@ A map has no operation that sets a key: writing to a path creates the maps on th
 Most entries are registers with a single write, so encoding and decoding have quick paths for those.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Literal, TypeAlias
 

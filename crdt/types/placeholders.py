@@ -4,8 +4,6 @@ A default is stored as a register, since two replicas that both inserted its ele
 stores an empty map or list as a register too, because an empty object is not visible.
 """
 
-from __future__ import annotations
-
 from gossamer.crdt.core.actors import ActorTable, is_genesis
 from gossamer.crdt.core.causal import Owner, Store
 from gossamer.crdt.core.path import Step

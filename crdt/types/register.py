@@ -4,8 +4,6 @@ Both kinds store all concurrent writes. ``Register`` shows the latest of them, a
 decide only between concurrent writes, so a replica with a slow clock can still overwrite what it has seen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

@@ -6,8 +6,6 @@ that a removed element can be erased from the disk, garbage collection moves its
 Release 0.8 discarded tombstones, with ``Concede`` and then ``Settle``. Stored logs have these operations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from hashlib import blake2b
 from typing import Any, ClassVar

@@ -1,7 +1,5 @@
 """Lets a shared set be used like Python's ``set``. All is built on ``value``, ``add`` and ``discard``."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Iterable
 from collections.abc import Set as AbstractSet

@@ -3,8 +3,6 @@
 Both kinds of sets keep their additions in such a dict. The remove-wins set has a second one for its tombstones.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from gossamer.crdt.core.array_parts import PORTION, decoder

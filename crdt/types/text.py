@@ -3,8 +3,6 @@
 It is a sequence whose elements are code points. ``crdt/sequence`` decides the order of concurrent insertions.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable
 from functools import wraps

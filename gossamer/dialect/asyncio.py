@@ -4,8 +4,6 @@ Each connection works in a thread of its own. In a shared pool, those that wait 
 and leave none to its holder.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

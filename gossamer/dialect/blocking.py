@@ -1,7 +1,5 @@
 """The dialect for ``gossamer:///DIRECTORY``. Its name stays "sqlite", which Alembic and ``sqlite_where=`` go by."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

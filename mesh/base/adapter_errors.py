@@ -1,7 +1,5 @@
 """The errors of adapters, which connect a node to brokers, registries and databases. No error contains a password."""
 
-from __future__ import annotations
-
 from gossamer.crdt.core.root_errors import MeshError, UsageError
 
 __all__ = ["AdapterError", "InvalidUrl", "MissingExtra"]

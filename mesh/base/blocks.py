@@ -6,8 +6,6 @@ A lock uses this to find which lease a caller releases. A node that stops waits 
 the caller of the stop, which cannot end before it.
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 
 _BLOCKS: ContextVar[tuple[Block, ...]] = ContextVar("gossamer.blocks", default=())

@@ -5,8 +5,6 @@ Both have the size and nesting limits of ``transport.codec``.
 Every node imports this module, so it imports ``crdt.typed`` only when a value needs that.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

@@ -4,8 +4,6 @@ They run in the middle of the node's own work. If their exceptions were passed o
 could close a link. Log handlers are the program's code too, so the same holds for them.
 """
 
-from __future__ import annotations
-
 import logging
 import traceback
 from collections.abc import Callable, Iterator

@@ -5,8 +5,6 @@ from the uptime, which counts a suspend too. The readings between two steps are 
 earlier period is shifted by the steps since then.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 STEP_MS = 2000  # a smaller change is drift, or the delay of a message

@@ -4,8 +4,6 @@ A push skips a file that consists of credentials. One that has a credential amon
 since workers may need it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from functools import partial

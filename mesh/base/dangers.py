@@ -5,8 +5,6 @@ It does so inside the node, where calls from programs, clients, commands and the
 description first: see ``DangerousRequest``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, TypeAlias
 

@@ -4,8 +4,6 @@ Each component lists its messages in ``handles``. A message with no handler or w
 built, and not only when such a message arrives.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Durations as programs give them: a number of seconds, or a ``timedelta``."""
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from datetime import timedelta
 from typing import overload

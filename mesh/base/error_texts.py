@@ -1,7 +1,5 @@
 """Formats an exception of the program for logs and error replies. None of these functions raises."""
 
-from __future__ import annotations
-
 MEMBER_CHARS_MAX = 500  # length of each error in a group
 
 

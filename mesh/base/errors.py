@@ -3,8 +3,6 @@
 The text of each one states what happened, what became of the state, and what to do.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from gossamer.crdt.core.root_errors import MayHaveHappened, MeshError, NotPermitted, TryAgain, UsageError, ValueRefused

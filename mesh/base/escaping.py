@@ -1,7 +1,5 @@
 """Makes text from users and peers safe to show on a terminal."""
 
-from __future__ import annotations
-
 import re
 import unicodedata
 

@@ -1,7 +1,5 @@
 """Truncates a value of any size to a preview for the web page."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

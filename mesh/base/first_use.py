@@ -3,8 +3,6 @@
 A counter or a table refers only to its document, whose attributes a join replaces. So the mark cannot be kept there.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 from weakref import WeakValueDictionary
 

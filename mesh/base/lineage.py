@@ -3,8 +3,6 @@
 A member keeps its key when its database is lost, or is put back to an earlier day. So the key does not show that.
 """
 
-from __future__ import annotations
-
 from random import Random
 from typing import NamedTuple
 

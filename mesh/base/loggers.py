@@ -1,7 +1,5 @@
 """Loggers for lines and tracebacks that quote text from users or peers."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 

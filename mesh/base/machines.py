@@ -1,7 +1,5 @@
 """Derives and validates machine names. A machine is a failure domain: its members are assumed to fail together."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from hashlib import blake2b
 

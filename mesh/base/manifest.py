@@ -4,8 +4,6 @@ A manifest is plain data, since every command and every node reads all of them. 
 "module:name", where the module is relative to the extension's folder.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Literal, NamedTuple
 

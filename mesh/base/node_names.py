@@ -1,7 +1,5 @@
 """The rule for the names of nodes, which member records and invitations share."""
 
-from __future__ import annotations
-
 NAME_BYTES_MAX = 64
 
 

@@ -1,7 +1,5 @@
 """Distinguishes gossamer's own code from the program that uses it."""
 
-from __future__ import annotations
-
 from types import FrameType
 
 

@@ -1,7 +1,5 @@
 """Checks that a node is used on its own event loop, in its own thread and process."""
 
-from __future__ import annotations
-
 import asyncio
 from contextvars import ContextVar
 from typing import Any

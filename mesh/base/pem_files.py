@@ -3,8 +3,6 @@
 PowerShell 5 writes UTF-16 for `openssl … > FILE`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from os import PathLike, fspath

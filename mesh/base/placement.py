@@ -7,8 +7,6 @@ spaces go to different machines first.
 Source: Thaler and Ravishankar 1998, "Using name-based mappings to increase hit rates".
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from hashlib import blake2b

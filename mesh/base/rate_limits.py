@@ -1,7 +1,5 @@
 """Tracks the functions that accept no new work after a ``RetryAfter(shared=True)``."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Hashable
 from typing import NamedTuple

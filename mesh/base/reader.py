@@ -5,8 +5,6 @@ While a task waits for a reader, the reference is strong. Otherwise a task that 
 garbage-collected together with the reader.
 """
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from abc import abstractmethod

@@ -4,8 +4,6 @@
 its class, whatever the remote function has raised. So the hints are private attributes, and not base classes.
 """
 
-from __future__ import annotations
-
 from gossamer.mesh.base.error_texts import leaves
 from gossamer.mesh.base.errors import HandlerFailed, MeshError
 

@@ -1,7 +1,5 @@
 """Reads the secret of a mesh from a file."""
 
-from __future__ import annotations
-
 from os import PathLike
 from pathlib import Path
 

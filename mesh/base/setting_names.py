@@ -1,7 +1,5 @@
 """Formats the name of a setting as an environment variable, and for the remedy in an error message."""
 
-from __future__ import annotations
-
 VARIABLE_PREFIX = "GOSSAMER_"
 
 

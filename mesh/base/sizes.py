@@ -1,7 +1,5 @@
 """Formats numbers of bytes for messages and tables."""
 
-from __future__ import annotations
-
 
 def show_size(size: int) -> str:
     """Return a text such as "1.5 MiB"."""

@@ -1,7 +1,5 @@
 """Assembles the tracing spans that several members report into the tree of one trace."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Annotated, TypeAlias

@@ -3,8 +3,6 @@
 Source lines, variables and chained errors may hold secrets, so they stay in the log of the handler's node.
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from itertools import dropwhile
 from traceback import walk_tb

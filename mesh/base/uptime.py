@@ -1,7 +1,5 @@
 """Monotonic time that also counts while the machine is suspended."""
 
-from __future__ import annotations
-
 from functools import cache
 
 from gossamer.transport import system

@@ -1,7 +1,5 @@
 """The version of gossamer."""
 
-from __future__ import annotations
-
 
 def own_version() -> str:
     """The version that is installed, or ``source`` where it runs from a checkout that is not."""

@@ -1,7 +1,5 @@
 """Encodes and decodes link messages."""
 
-from __future__ import annotations
-
 from typing import Union
 
 import msgspec

@@ -1,7 +1,5 @@
 """Identifies a client's write, so that its node recognises a retry. ``mesh/state/receipts.py`` has the design."""
 
-from __future__ import annotations
-
 from typing import Annotated, TypeAlias
 
 from msgspec import Meta, Struct

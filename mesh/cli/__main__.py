@@ -3,8 +3,6 @@
 This module has no slow top-level imports, so that signals are handled correctly from the start.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

@@ -1,7 +1,5 @@
 """Errors of commands, with their exit codes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 COMMANDS = {  # replacements for the Python calls that a node's errors name: the reader here has a shell

@@ -3,8 +3,6 @@
 A message is split into frames, each of which begins with a byte that is 1 if more follow.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

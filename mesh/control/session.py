@@ -7,8 +7,6 @@ channel with a result or an error.
 This module does no I/O and does not import asyncio, which would slow the start of every command.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Iterable

@@ -4,8 +4,6 @@ The first item is None. The second is a dict with the fields of ``SqlAnswer`` ex
 part of the rows: MessagePack arrays, one after the other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from io import BytesIO

@@ -4,8 +4,6 @@ An empty send queue (lane) proves nothing, since frames may still be in the buff
 link keeps its order, so the answer to a probe confirms all that was sent before the probe.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from itertools import count
 

@@ -5,8 +5,6 @@ undo the edit. That assignment is applied like ``save``, or refused if both have
 record that the thread has not read during the edit replaces it, however long it has waited.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterator
 from functools import partial
 from typing import Any

@@ -11,8 +11,6 @@ Ctrl-C can interrupt the calling thread between any two steps. So a block notes 
 for it, and its ``close`` gives that back from whatever state it finds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Hashable

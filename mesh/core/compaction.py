@@ -1,7 +1,5 @@
 """``gossamer compact``: erases deleted data on this node, or on all members (``mesh/state/erasure.py``)."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Any

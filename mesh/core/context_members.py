@@ -8,8 +8,6 @@ is retired, or has no disk and has been down for a minute (``mesh/state/members/
 the members that count, and have nothing to do with the voters of Raft.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 from dataclasses import dataclass
 from functools import cached_property

@@ -4,8 +4,6 @@ A mesh without invitations has no rights to check. The methods here allow everyt
 needs no branch for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from gossamer.mesh.base.callbacks import Callbacks

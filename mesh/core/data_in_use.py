@@ -1,7 +1,5 @@
 """Tracks which node of this process uses a data directory, so that ``StorageInUse`` can name the likely cause."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

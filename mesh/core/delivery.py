@@ -7,8 +7,6 @@ program ◀── handlers, feeds, inbox ◀── runtime ◀──┘
 ``feeds`` produces there. ``outbox`` stores and sends durable messages, which ``inbox`` receives.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from math import inf

@@ -1,7 +1,5 @@
 """Takes a point-in-time copy of a data directory for a backup, whether or not its node runs. All functions block."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from collections.abc import Callable, Generator, Iterator

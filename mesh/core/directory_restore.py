@@ -1,7 +1,5 @@
 """Restores a backup into a data directory atomically, so that a node starts on all of its files or not at all."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 What the neighbours announce is not enough. They may have no disk, and be fetching the space themselves.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Sending only queues a message. Without this wait, a script that publishes and exits would close its links first.
 """
 
-from __future__ import annotations
-
 from gossamer.mesh.core.arrival_check import DATA_LANES, FIRST_NUMBER, ArrivalCheck, probe
 from gossamer.mesh.core.node_parts import NodeParts
 from gossamer.mesh.core.timers import STALL_NS, Timers

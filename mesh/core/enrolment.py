@@ -7,8 +7,6 @@ The charter is the signed statement that creates a mesh with invitations. A tick
 signs the statement by which a node accepts that invitation, and each statement begins with the key of its signer.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from gossamer.mesh.base.errors import DataOfAnotherMesh, NotAdmitted

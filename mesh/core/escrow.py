@@ -5,8 +5,6 @@ to an actor, the name of a writer's log. The log of a node without a disk ends w
 spend its rights afterwards. A successor is a present member that may write to the space, and so can take them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

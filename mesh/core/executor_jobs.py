@@ -1,7 +1,5 @@
 """Follows the jobs that a function gives to executors, since their threads outlive a cancel."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Answers the requests for parts of large frames. ``mesh/state/intake/large_frames.py`` has the design."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ The loop's default pool has a few threads, so functions that wait for each other
 no limit, so its callers must bound the number of threads. An agent does that with its ``max_concurrency``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import inspect

@@ -3,8 +3,6 @@
 All kinds of data move at the same time, until the same deadline. The node then logs one warning for what is left.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging

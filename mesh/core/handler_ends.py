@@ -7,8 +7,6 @@ its own threads and calls in the same way, and counts those that it leaves behin
 A handler is still cancelled when its caller is lost. If it ran on, it would outlast the lease of a dead caller.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress

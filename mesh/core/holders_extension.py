@@ -6,8 +6,6 @@ A partial space is stored only by some members, its keepers, and by the nodes th
 node's copy of one. The frames of a direct topic go straight to its subscribers, and not through the overlay.
 """
 
-from __future__ import annotations
-
 from gossamer.mesh.core.disk_reads import DiskReads
 from gossamer.mesh.core.escrow import Escrow
 from gossamer.mesh.core.extension import Context, Extension

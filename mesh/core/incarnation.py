@@ -1,7 +1,5 @@
 """Stores a node's incarnation when it rises. Otherwise the next run would start below it, and seem to have left."""
 
-from __future__ import annotations
-
 from gossamer.mesh.state.disk.journal import Journal, nothing
 from gossamer.mesh.state.replica.logs.secret_change import META
 

@@ -4,8 +4,6 @@ The exception of a signal handler is raised in the waiting thread, also when the
 or has not begun. ``do`` runs a function on that loop, and waits for its result.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """How a program tells its node where to look for the mesh."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """Stores where a node has reached its mesh, so that it finds the mesh after a restart without discovery."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import islice
 

@@ -8,8 +8,6 @@ instead of being replaced:
     on demand ◀─────────────────the overlay evicts the peer────────────────── neighbour
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

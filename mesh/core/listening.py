@@ -1,7 +1,5 @@
 """Opens the port at which a node listens: the given one, or the next that is free."""
 
-from __future__ import annotations
-
 import errno
 import socket
 from collections.abc import Callable, Sequence

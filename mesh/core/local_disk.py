@@ -1,7 +1,5 @@
 """``context.disk``: the disk of this node, for extensions that need more than a ``store``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Lag is measured only when it is asked for, so it costs an idle mesh nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Annotated, Any, TypeAlias

@@ -1,7 +1,5 @@
 """``Member``: a node as applications see it. Clients import this module, so it imports no part of a node."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, fields
 from typing import Any
 

@@ -3,8 +3,6 @@
 Recording is an addition on the node's loop, without a lock. Values that a component has anyway are read on export.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The metrics and queues of a node without extensions."""
 
-from __future__ import annotations
-
 from collections import Counter
 from functools import partial
 

@@ -4,8 +4,6 @@
 parts do. This interface lets them use the parts without importing the runtime, or reaching each other.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from gossamer.mesh.base.waits import Progress

@@ -1,7 +1,5 @@
 """The node of a stopped directory, for one command that writes. It needs no secret, and meets no other node."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Sequence
 from dataclasses import replace

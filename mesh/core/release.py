@@ -8,8 +8,6 @@ counts, since it may hold data that no other member has yet. A node that has ``k
 nothing, and begins with "no".
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 

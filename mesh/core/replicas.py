@@ -5,8 +5,6 @@ when a key joins: by the member that admits it, and by the replica itself, since
 A key that has joined may hold confirmed writes, so it is never refused for the count. A surplus is reported instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import Any

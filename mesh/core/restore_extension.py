@@ -5,8 +5,6 @@ former ones. But it may have spent some after the backup, and a single member ma
 it first asks all members how far they have its former logs, and waits until it has fetched as much.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 It runs slowly in the background, and at full speed for ``gossamer check``. It sends nothing unless data is lost.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import suppress

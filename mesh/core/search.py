@@ -8,8 +8,6 @@ A node is established once its own search is over, or a neighbour has answered t
 for a first member, and for ``CATCH_UP_S`` after it has met its mesh.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

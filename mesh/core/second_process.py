@@ -4,8 +4,6 @@ A handshake shows the boot id of a process, which is random at each start. A new
 or a copied data directory, and only the first process can show which. So the handshake waits while that one is probed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 

@@ -6,8 +6,6 @@ without the snapshot, and would be sent again after each interruption. A large f
 (``frame_parts.py``).
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Mapping
 

@@ -4,8 +4,6 @@ An offer keeps its snapshot and blocks on disk, even if a compaction replaces th
 returns is offered the same snapshot again, or one that is often interrupted might never catch up with the compactions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from itertools import accumulate
 

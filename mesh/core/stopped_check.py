@@ -1,7 +1,5 @@
 """``gossamer check`` for a stopped node. It uses no network, so the node fetches what is lost at its next start."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing, suppress
 from pathlib import Path

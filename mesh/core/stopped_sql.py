@@ -1,7 +1,5 @@
 """Runs SQL on the space of a stopped node, without a node or an event loop. All functions block."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor, wait

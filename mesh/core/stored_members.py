@@ -1,7 +1,5 @@
 """Reads the members and the mesh id from a data directory without changing it, whether or not its node runs."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress

@@ -4,8 +4,6 @@ A node whose own loop was blocked must not blame its peers for the silence (Life
 is reported before the timers that it has made late.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Mapping
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Finds what a transaction has changed. Temporary triggers note the keys, so savepoints undo these notes too."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from functools import partial

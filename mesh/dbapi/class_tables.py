@@ -1,7 +1,5 @@
 """Lets one statement read the tables that have a class, as temporary views of their rows in the node's mirror."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """A connection's access to the file that its node publishes (``sql_publisher``). The node may replace that file."""
 
-from __future__ import annotations
-
 import mmap
 import sqlite3
 from collections.abc import Callable, Hashable

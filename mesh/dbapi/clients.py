@@ -4,8 +4,6 @@ One keeps running after its last connection, since a web app may open a connecti
 replicate in between.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Mapping

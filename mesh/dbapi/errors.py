@@ -1,7 +1,5 @@
 """The errors of connections. They are those of ``sqlite3``, which libraries know."""
 
-from __future__ import annotations
-
 import sqlite3
 
 from gossamer.crdt.core.errors import ChangeTooLarge

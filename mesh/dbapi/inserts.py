@@ -4,8 +4,6 @@ Views and triggers are refused, so no other statement adds rows. A changed decla
 trigger would break ``lastrowid`` and ``OR IGNORE``. No parameter is added or moved.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from gossamer.crdt.declared.ddl import IndexDefinition, label_of, terms_in

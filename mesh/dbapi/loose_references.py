@@ -6,8 +6,6 @@ values. So of two duplicates, only the last one to go causes an action.
 A trigger checks each row, and SQLite a whole statement. So the errors name the duplicates, as their likely remedy.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from itertools import groupby

@@ -7,8 +7,6 @@ A program declares one by setting ``user_version``, and Alembic by writing its t
 only create what is missing. There, the rows that go with a new table, index or column count too.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from typing import Literal
 

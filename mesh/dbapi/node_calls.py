@@ -1,7 +1,5 @@
 """The requests of one connection to the node of its directory. The methods block, and raise ``sqlite3.Error``."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection
 from functools import partial

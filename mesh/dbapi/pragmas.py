@@ -1,7 +1,5 @@
 """Decides what a ``PRAGMA`` does on a connection. The node chooses how its file is stored, so tuning has no effect."""
 
-from __future__ import annotations
-
 import sqlite3
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """The result of one statement. A large one is read as the program asks for it."""
 
-from __future__ import annotations
-
 import sqlite3
 import weakref
 from collections import deque

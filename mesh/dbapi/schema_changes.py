@@ -1,7 +1,5 @@
 """Runs the DDL of a transaction in SQLite, and checks that all other replicas can repeat it."""
 
-from __future__ import annotations
-
 import sqlite3
 from typing import Any
 

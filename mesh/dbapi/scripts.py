@@ -7,8 +7,6 @@ difference: its own transactions and settings end that commit, and the statement
 But a script with a refused statement does not begin. The usual rebuild of a table would drop it, and fail to RENAME.
 """
 
-from __future__ import annotations
-
 from gossamer.mesh.dbapi.session import Begins, Call, Session
 from gossamer.mesh.dbapi.statements import SCHEMA_KINDS, Kind, statement_of, statements_in, without_rollback
 

@@ -1,7 +1,5 @@
 """Runs the statements of one connection, and begins and ends its transactions as ``sqlite3`` does."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable
 from contextlib import closing

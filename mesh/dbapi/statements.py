@@ -1,7 +1,5 @@
 """Tells what a statement does, without SQLite, and refuses those that cannot replicate."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """The write transactions of one connection. Each holds the turn of its space, and SQLite's write lock."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import time

@@ -4,8 +4,6 @@ Only the token file shows which token had which line. When a line is removed, th
 holder. So the mesh records the lines once, at the first start of a gateway that has such tokens.
 """
 
-from __future__ import annotations
-
 from gossamer.mesh.base.errors import MeshError
 from gossamer.mesh.base.loggers import escaping_logger
 from gossamer.mesh.core.extension import Context

@@ -4,8 +4,6 @@ Up to 0.8 every node searched. The stored addresses of such members are not enou
 takes the first free port at each start. So the directory goes on looking for these members, and for no others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from gossamer.mesh.state.replica.logs.secret_change import META

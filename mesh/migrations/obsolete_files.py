@@ -1,7 +1,5 @@
 """The files that earlier releases have left in data directories and backups, and that nothing reads."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from contextlib import suppress

@@ -4,8 +4,6 @@ Such a node is refused while it runs. But other members pass on its last record 
 ``gossamer members`` then shows which release it has to be upgraded from.
 """
 
-from __future__ import annotations
-
 BY_PROTOCOL_VERSION = {1: "0.2", 2: "0.3", 3: "0.4", 4: "0.5", 5: "0.6", 6: "0.7"}
 
 

@@ -1,7 +1,5 @@
 """Reads the simulator's replay files of format 1, which releases up to 0.8 wrote."""
 
-from __future__ import annotations
-
 from typing import Any
 
 FORMAT_1 = "gossamer replay 1"

@@ -4,8 +4,6 @@ A run is repeated if two nodes submit it under different keys. So all nodes use 
 which they read from the same register. The first node that knows of no older member sets it, a little ahead of time.
 """
 
-from __future__ import annotations
-
 from gossamer.mesh.core.extension import Context
 from gossamer.mesh.extensions.agents.cron import when
 from gossamer.mesh.extensions.tasks.scheduling.schedule_state import STORED_LIMIT, Registers, Run

@@ -9,8 +9,6 @@ then requested, so that ``mesh/state`` has both frames and can prove the fork. I
 branch, ``mesh/state`` notices that its next frame does not fit the hash chain.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import islice

@@ -4,8 +4,6 @@ Such a member counts for ``confirm`` until it leaves, so a node that has missed 
 later. The signed record is also what makes a member raise its incarnation, if it returns with too low a one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from gossamer.mesh.protocol.record import MemberRecord

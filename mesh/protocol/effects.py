@@ -7,8 +7,6 @@ dataclasses. For the same reason the protocols test for the most frequent ones f
 much as a call.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from functools import lru_cache
 from typing import NamedTuple, TypeAlias, final

@@ -7,8 +7,6 @@ A claim is a neighbour's report that it holds more of a log than this node. The 
 lists which members hold which partial spaces. A joining node has it once ``Joining`` no longer awaits it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from gossamer.mesh.protocol.effects import TRANSIENT, Slot

@@ -13,8 +13,6 @@ lacks a link of the full mesh listens to all its peers.
 In a mesh that is too large to be fully linked, a few peers announce at a time, and they take turns.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from gossamer.mesh.base.messages import Digest, Listen

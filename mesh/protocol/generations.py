@@ -5,8 +5,6 @@ are numbered by generation, so members that drop it concurrently begin the same 
 0 is the plain name of the space.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 SEPARATOR = "\0"  # between a name and the number of its stream

@@ -20,8 +20,6 @@ names a witness: a member whose link stays. An evicted member that cannot dial t
 also lose its link to the hub with the member that held it, so the neighbours of that member make the same check.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

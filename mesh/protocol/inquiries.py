@@ -11,8 +11,6 @@ Each peer answers with a verdict: "alive" (the member answered its probe), "sile
 closed unexpectedly a short time ago) or "unlinked" (they have no link).
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Iterable, Iterator
 

@@ -27,8 +27,6 @@ neighbour announces how far it holds each log when its link opens.
 The answers are computed on demand from the ``Surroundings``, since they depend on time as much as on events.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Literal, Protocol, assert_never
 

@@ -10,8 +10,6 @@ Time is counted in ticks. So the time in which this node did not run is no evide
 numbers a probe, so that its answer is not mistaken for that to a later one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 
 from msgspec import Struct

@@ -1,7 +1,5 @@
 """The interface through which the protocols query the node's spaces. ``logs.py`` explains the terms."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 

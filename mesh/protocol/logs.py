@@ -9,8 +9,6 @@ pruned log is a finished one that was compacted so far that no head is left (``p
 withheld stream goes only to some members, which exchange it directly.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import NamedTuple

@@ -5,8 +5,6 @@ that have received the same news agree, in whatever order it came. Unlike in the
 member that is down: a node keeps its key, and has to return under it when a partition heals.
 """
 
-from __future__ import annotations
-
 import enum
 from collections import Counter
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ The handshake is the same in all releases, so only a node's signed record shows 
 itself, or from a member of the previous release, which still admits it.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 from gossamer.mesh.protocol.members import MemberTable

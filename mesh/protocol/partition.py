@@ -3,8 +3,6 @@
 The protocols do not act on this guess. It is only reported, as ``PartitionSuspected`` and ``PartitionHealed``.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from gossamer.mesh.protocol.effects import Effect, Emit, SetTimer

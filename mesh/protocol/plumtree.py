@@ -23,8 +23,6 @@ every origin would arrive over every link.
 before the frame twice in a row.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 from itertools import islice

@@ -10,8 +10,6 @@ about as many probes as one link, but each is still probed every ``interval_max_
 all links, and a rumour causes one to the member that it names.
 """
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 from random import Random

@@ -5,8 +5,6 @@ members that follow it in the order of keys, up to the first that it has a link 
 al. 2001). Those that it does not reach are suspected. So every member is checked, and the survivors form one ring.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Container, Iterable
 from heapq import nsmallest

@@ -16,8 +16,6 @@ The leave of a member with a disk outlasts its place in the table (``departures.
 and follows the table to each new neighbour.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable
 from itertools import filterfalse
 

@@ -4,8 +4,6 @@ Each origin has its own tree, of which only the differences from the default are
 own frames to all links. It relays those of others to no link in a full mesh, and to a few in a larger one.
 """
 
-from __future__ import annotations
-
 from typing import TypeAlias
 
 from gossamer.mesh.protocol.effects import TRANSIENT, Slot

@@ -4,8 +4,6 @@ An event usually passes through them in the order in which they depend on each o
 of links (``overlay``), broadcast (``tree``) and anti-entropy (``repair``). The last two share ``logs``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, KeysView
 from dataclasses import dataclass, field
 from random import Random

@@ -4,8 +4,6 @@ Source: Dadgar, Phillips, Currey 2017, arXiv:1707.00788. Beyond the paper: time 
 does not count, since a refutation may have been waiting in its own queue meanwhile.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from dataclasses import dataclass

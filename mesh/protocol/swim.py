@@ -11,8 +11,6 @@ paper, a node probes only the peers that it has a link to.
 ``roster.py`` floods the results. This module connects these parts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from random import Random

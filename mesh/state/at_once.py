@@ -1,7 +1,5 @@
 """The SQL of a blocking program in its own thread, for short statements on tables that have not changed."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from gossamer.crdt.tables.searches import NotCurrent

@@ -5,8 +5,6 @@ the other members for their positions first (``mesh/control/server/log_positions
 by member, as ``heard``, which includes this node's own positions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
 from gossamer.mesh.protocol.generations import Generations, read_stream

@@ -1,7 +1,5 @@
 """Logs failed disk writes, and gossips the status "full", so that other members place their data elsewhere."""
 
-from __future__ import annotations
-
 import logging
 
 from gossamer.mesh.protocol.effects import Announce

@@ -11,8 +11,6 @@ one more frame in a log, so the deleted value still stays in six places. They ar
 6. the temporary copies of backups that were killed, or are still running.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping
 from functools import partial

@@ -1,7 +1,5 @@
 """``space.on_change()``: calls a function when the value at a path has changed."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging

@@ -1,7 +1,5 @@
 """The spaces that the program has open: opens, closes and drops them by name, and waits for the mesh."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping

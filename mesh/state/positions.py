@@ -3,8 +3,6 @@
 A node does so after a restore from a backup, in ``space.ready(disks=...)``, and to show the lag of members.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from gossamer.mesh.protocol.effects import Slot

@@ -6,8 +6,6 @@ result of the previous one has arrived, and so replaces its receipt. A busy clie
 Source: the reply cache of NFS 4.1 (RFC 8881, section 2.10.6).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The replicas of one node: creates and removes them, and passes frames and messages to them."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """``space.live()``: a live SQL query, which yields its rows now and whenever they change."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any

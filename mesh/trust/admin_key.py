@@ -1,7 +1,5 @@
 """Signs invitations and revocations with an administrator's key, and replaces such keys with the spare key."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from gossamer.mesh.base.node_names import NAME_BYTES_MAX

@@ -6,8 +6,6 @@ signs positions, and every node keeps the same writes.
 A cutoff is encoded as a MessagePack map from each key to a map from the hash of a log's name to a sequence number.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import lru_cache
 from typing import Annotated, TypeAlias

@@ -7,8 +7,6 @@ An issuer is a node with the role admin, and renews certificates. In this module
 that the peer has presented. Their signatures are verified, but the peer may have left out others, such as a revocation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Annotated
 

@@ -1,7 +1,5 @@
 """The invitation that ``gossamer invite`` prints. It has all that a new node needs to prove its membership."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from gossamer.mesh.trust.key_text import from_text, to_text

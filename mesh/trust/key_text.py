@@ -1,7 +1,5 @@
 """Encodes a secret key and its signed statements as one line of text, for invitations and administrators' keys."""
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Sequence

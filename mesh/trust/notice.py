@@ -6,8 +6,6 @@ A member that receives one briefly stops accepting the logs concerned. That keep
 (the cutoff) from being confirmed or compacted while that is computed (``mesh/state/intake/authorization.py``).
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from gossamer.mesh.trust.statements import HASH, KEY

@@ -1,7 +1,5 @@
 """The access policy: maps each action to the right that it needs. The role reader is denied what is not listed."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Collection
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """The authenticated identity of a caller, as handlers, capabilities and tasks see it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from gossamer.mesh.trust.statements import Role

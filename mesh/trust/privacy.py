@@ -3,8 +3,6 @@
 As a namespace, ``None`` stands for all those that are not private.
 """
 
-from __future__ import annotations
-
 from gossamer.mesh.trust.trust import Trust
 from gossamer.transport.identity import NodeId
 

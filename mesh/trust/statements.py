@@ -13,8 +13,6 @@ A statement depends only on statements with a lower ``Signed.order``. A statemen
 positions in logs up to which writes still count (``cutoff.py``).
 """
 
-from __future__ import annotations
-
 from fnmatch import fnmatchcase
 from typing import Annotated, Literal, TypeAlias, cast, get_args
 

@@ -6,8 +6,6 @@ the order of arrival, provided that a statement comes with or after those that i
 The limits on the keys of one invitation are an exception: beyond them, a node keeps the keys that arrived first.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any, assert_never, cast

@@ -5,8 +5,6 @@ has a witness too, and so on. This chain leads back to a member that the returni
 replaced several times meanwhile.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import cast
 

@@ -5,8 +5,6 @@ The other parts of an ``assert`` are known only if ``AssertionLoader`` has loade
 to store its value in a variable, whose name is the text of the expression in parentheses.
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 import linecache

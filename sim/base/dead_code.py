@@ -6,8 +6,6 @@ therefore never freed, and keeps its world in memory. The code of gossamer and a
 app only if it was still running when the world was closed (``sim/process/unwinding.py``).
 """
 
-from __future__ import annotations
-
 import ctypes
 from collections.abc import Iterable
 from types import FrameType

@@ -1,7 +1,5 @@
 """Errors of the simulator."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import ClassVar
 

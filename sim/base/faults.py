@@ -8,8 +8,6 @@ A fault fires when it has an effect. A run fails if a fault that the test asked 
 would otherwise pass without testing anything.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from random import Random
 from types import TracebackType

@@ -5,8 +5,6 @@ app. A child would spend most of its time on imports. It therefore reports the s
 the parent imports them for the next child. The parent itself runs no world.
 """
 
-from __future__ import annotations
-
 import atexit
 import ctypes
 import gc

@@ -3,8 +3,6 @@
 Python reads it at its start, so no world can set it. ``gossamer sim`` starts again with a fixed one instead.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 

@@ -3,8 +3,6 @@
 Python raises ``KeyboardInterrupt`` in whichever code runs. Servers catch it and shut down, and the run would continue.
 """
 
-from __future__ import annotations
-
 import signal
 import threading
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ All machines share one event loop. To pause or crash one process, the loop must 
 ``OWNER`` records that in a context variable, which asyncio passes on to the tasks and callbacks that a process creates.
 """
 
-from __future__ import annotations
-
 import contextvars
 from collections.abc import Callable
 from typing import Any, Protocol

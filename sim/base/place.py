@@ -1,7 +1,5 @@
 """Finds the line of source code at which a run failed, and distinguishes the code under test from libraries."""
 
-from __future__ import annotations
-
 import linecache
 import os
 import sys

@@ -1,7 +1,5 @@
 """The globals of the interpreter that a simulated process has for itself, such as its entries of ``sys.modules``."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Any

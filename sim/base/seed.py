@@ -5,8 +5,6 @@ shrunk. So each user has an independent stream: ``Random(blake2b(name, key=seed)
 ``PYTHONHASHSEED``, on the addresses of objects, or on the order in which streams are first used.
 """
 
-from __future__ import annotations
-
 import hashlib
 from array import array
 from collections.abc import Sequence

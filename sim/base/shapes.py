@@ -4,8 +4,6 @@ Source: the bridge and the ring of majorities are from Jepsen (Kingsbury). Islan
 VOPR and from FoundationDB.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import combinations

@@ -1,7 +1,5 @@
 """What a test shares with its machines on purpose: the argument ``share=``."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator
 from pathlib import Path

@@ -3,8 +3,6 @@
 The default hash is the object's address. With it, one program gave 12 different traces in 12 processes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

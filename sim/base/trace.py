@@ -8,8 +8,6 @@ Nine in ten events are packets of connections, so their lines are formatted only
 hash as one sum, to which each packet adds its time multiplied by the running checksum of its connection.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import sys

@@ -1,7 +1,5 @@
 """The error that checkers raise."""
 
-from __future__ import annotations
-
 
 class Violated(AssertionError):
     """An invariant does not hold. The message names the node that broke it, and what was expected."""

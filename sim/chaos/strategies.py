@@ -4,8 +4,6 @@ Schedules shrink towards fewer, earlier, shorter and milder faults. ``Nemesis(wo
 one. This module needs the package ``hypothesis``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from itertools import permutations, product
 from typing import Any

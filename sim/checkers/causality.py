@@ -8,8 +8,6 @@ The checker records at each write what the author's node showed. It enforces two
 Source: Terry et al. 1994 (session guarantees); Mahajan, Alvisi and Dahlin 2011 (causal consistency).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from gossamer.sim.base.verdict import Violated

@@ -3,8 +3,6 @@
 Source  Maelstrom's pn-counter checker (Kingsbury).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from gossamer.sim.base.verdict import Violated

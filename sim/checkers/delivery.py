@@ -7,8 +7,6 @@ lacked it.
 Source: Jepsen's set-full checker (Kingsbury), which Maelstrom uses for its broadcast and g-set workloads.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 

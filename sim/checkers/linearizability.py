@@ -7,8 +7,6 @@ treat it like the others: see ``_Search``.
 Source  Wing, Gong 1993; Lowe 2017 (testing for linearizability); Horn, Kroening 2015.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right, insort
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterator, Sequence

@@ -3,8 +3,6 @@
 Timestamps may decide only between concurrent writes, even if a clock is years ahead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from typing import Any
 

@@ -3,8 +3,6 @@
 Their results are only checked for convergence (``check_values``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from random import Random

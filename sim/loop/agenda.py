@@ -4,8 +4,6 @@ An idle node still has timers, for heartbeats and polls. It marks these as upkee
 be postponed. Any other timer is a deadline that a jump must not pass. ``sim/idle.py`` decides when to jump.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, NamedTuple
 

@@ -3,8 +3,6 @@
 Their timing and results would not follow the seed, so a run that used them could not be replayed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable

@@ -5,8 +5,6 @@ to the original. So the modules of the app and of libraries are searched for the
 they keep an original, they mean it. Built-in functions need no search, since ``redirect.py`` changes the objects.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 import sys

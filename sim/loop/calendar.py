@@ -4,8 +4,6 @@ One heap for the timers of a thousand nodes is slow, because each level misses t
 is in the heap. The rest waits in unsorted buckets, called pages, each of which covers a span of time.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from heapq import heapify, heappop, heappush

@@ -1,7 +1,5 @@
 """The clocks of a simulated machine, which faults can shift or make drift from the world's time."""
 
-from __future__ import annotations
-
 EPOCH = 1_767_225_600 * 1_000_000_000  # the world begins on 2026-01-01, UTC
 TICK_NS = 1000  # the smallest step that ``time.time`` and ``datetime`` can show
 

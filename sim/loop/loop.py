@@ -14,8 +14,6 @@ All ready handles run before the next occurrence. So the order of occurrences do
 Python version needs for something like ``wait_for``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import gc

@@ -6,8 +6,6 @@ calls a built-in as ``method(self, args, kwargs)``, which is also the signature 
 method, and the replacement as its ``self``, it calls the replacement.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 from collections.abc import Callable

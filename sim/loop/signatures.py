@@ -4,8 +4,6 @@ Ed25519 costs 94 us for each signed hop, ten times as much as the rest of a simu
 about 1 us, and keeps what protocols rely on: signing needs the secret key, and a changed message does not verify.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 from gossamer.sim.base.seed import Seed

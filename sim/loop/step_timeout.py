@@ -1,7 +1,5 @@
 """A watchdog that interrupts a callback which uses too much CPU time, since virtual time stands still meanwhile."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from gossamer.sim.base.errors import NotSimulated

@@ -4,8 +4,6 @@ asyncio reports a task's ignored error only when the task is freed, which may be
 finds such errors at the end of a run. A task's ``_log_traceback`` is true while its error has not been retrieved.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging

@@ -1,7 +1,5 @@
 """Collects the unhandled errors that did not stop a run, so that they fail it at its end."""
 
-from __future__ import annotations
-
 import asyncio
 import traceback
 from collections.abc import Iterable, Iterator

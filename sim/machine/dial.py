@@ -1,7 +1,5 @@
 """Opens connections on the simulated network: TCP's handshake, with its retries, refusals and timeouts."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from functools import partial

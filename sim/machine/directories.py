@@ -1,7 +1,5 @@
 """The simulated ``Directories``. That protocol, in ``transport/directories.py``, documents the methods."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager

@@ -3,8 +3,6 @@
 A node reaches the outside only through ``Env`` (``transport/base.py``), which is why it runs here unchanged.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Container, Coroutine, Sequence
 from contextvars import Context

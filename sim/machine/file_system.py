@@ -1,7 +1,5 @@
 """The simulated file system of a machine, which loses unsynced changes in a power cut."""
 
-from __future__ import annotations
-
 import errno
 import os
 import threading

@@ -8,8 +8,6 @@ A name follows the real file until the machine claims it, which it does before a
 and what the test shares, are not copied.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

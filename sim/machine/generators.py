@@ -3,8 +3,6 @@
 Those of the app and the test are left alone, since they may have a seed of their own.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from random import Random

@@ -4,8 +4,6 @@ The real protocol (``transport.discovery.lan_multicast_core``) decides when to q
 are valid. This module replaces only its sockets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any

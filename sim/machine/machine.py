@@ -4,8 +4,6 @@ A ``Machine`` has what survives a crash: the address, the clock and the disk. Ea
 which owns the callbacks of that run. A pause holds these callbacks back, and after a crash they never run.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import decimal

@@ -4,8 +4,6 @@ The real protocol (``transport.discovery.mdns_core``) decides when a node querie
 only its sockets and the encoding of its DNS messages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any

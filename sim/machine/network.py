@@ -7,8 +7,6 @@ Datagrams draw their delays from their sender instead. Otherwise each multicast 
 which makes a million paths for a thousand nodes.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -12,8 +12,6 @@ with the usual file systems of Linux (Pillai et al. 2014, "All File Systems Are 
 SQLite writes and syncs in C, so ``sim/process/sqlite.py`` reports which of its files a commit leaves unsynced.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from bisect import bisect_left

@@ -5,8 +5,6 @@ joins that namespace, since the pool of a library would stay there for good, or 
 world. Instead ``chroot`` moves all threads into the view at once, and back. Landlock and seccomp cannot be undone.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

@@ -1,7 +1,5 @@
 """Replaces SQLite's date, time and random functions with ones that use the simulated clock and the seed."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 import time

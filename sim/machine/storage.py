@@ -7,8 +7,6 @@ A lying disk acknowledges a batch that is only in its cache. The next honest com
 power cut before then loses it.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext

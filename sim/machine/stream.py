@@ -9,8 +9,6 @@ So, as on a real network, a partition causes no error at first, its end is notic
 connection can stay half open. The kernel closes the connections of a killed process, but a power cut notifies no peer.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from functools import partial

@@ -5,8 +5,6 @@ the end of the log, so truncating it at any frame loses only the newest commits.
 Formats: https://sqlite.org/walformat.html and https://sqlite.org/fileformat2.html#the_write_ahead_log
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from pathlib import Path

@@ -4,8 +4,6 @@ Libraries evaluate a class's annotations in ``sys.modules[cls.__module__]``, and
 would give the test's ``Ticket`` the ``Seat`` of one process for good.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from types import ModuleType, SimpleNamespace
 from typing import get_type_hints

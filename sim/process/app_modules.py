@@ -4,8 +4,6 @@ Whatever can be loaded anew is, so that a gap in the list below costs time and n
 the name and the files of a package, and not on what earlier processes have imported.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import sysconfig

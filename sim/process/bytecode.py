@@ -4,8 +4,6 @@ Python's own cache does not suffice. A host writes no bytecode into the project,
 a file with the same size and time.
 """
 
-from __future__ import annotations
-
 import marshal
 from collections.abc import Callable
 from importlib.util import source_hash

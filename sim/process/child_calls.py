@@ -1,7 +1,5 @@
 """The system calls that start children and wait for them. ``subprocess`` and asyncio run unchanged on top."""
 
-from __future__ import annotations
-
 import _posixsubprocess
 import errno
 import os

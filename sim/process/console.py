@@ -3,8 +3,6 @@
 It writes to the test's stream objects instead of their descriptors, since pytest's ``capsys`` replaces only those.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

@@ -4,8 +4,6 @@ Without a host, or with "localhost" for MySQL, they connect to the machine's own
 does not stop that, and a whole transaction can pass in one turn, so no comparison of the sockets would see it.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

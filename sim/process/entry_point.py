@@ -1,7 +1,5 @@
 """Resolves the program of a simulated machine: a function, ``"module:function"``, a module, or a script."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib.util
 import inspect

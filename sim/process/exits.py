@@ -1,7 +1,5 @@
 """Remembers how the processes of a program have ended, for the message of a failed run."""
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Collection
 

@@ -4,8 +4,6 @@ A machine's code also runs at two moments at which its world stands still: when 
 and when a crash settles the work that was in progress. ``using_files_of`` gives it its own files then too.
 """
 
-from __future__ import annotations
-
 import _thread
 import ctypes
 import io

@@ -3,8 +3,6 @@
 Where the system allows no ``ReadOnlyView``, the files of the working directory are compared at the end instead.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import sqlite3

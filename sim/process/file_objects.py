@@ -1,7 +1,5 @@
 """What ``open`` returns for a simulated descriptor. ``io.FileIO`` would read, write and close it in C."""
 
-from __future__ import annotations
-
 import _pyio  # type: ignore[import-not-found]
 import errno
 import io

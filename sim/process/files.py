@@ -4,8 +4,6 @@ Each function with ``@file_stand_in`` replaces one of Python's. The I/O itself i
 machine's own folder, and is recorded in its ``PageCache``, so that a power cut can lose what was not synced.
 """
 
-from __future__ import annotations
-
 import errno
 import io
 import mmap

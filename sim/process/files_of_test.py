@@ -3,8 +3,6 @@
 A test that imports its app runs the app's top level itself, and so opens the real database and the real log.
 """
 
-from __future__ import annotations
-
 import copy
 import logging
 import os

@@ -1,7 +1,5 @@
 """The command line of ``python``, for a child process. Options that change the interpreter itself have no effect."""
 
-from __future__ import annotations
-
 import os
 import runpy
 import sys

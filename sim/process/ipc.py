@@ -3,8 +3,6 @@
 Real semaphores and shared memory have names in ``/dev/shm``. Those would follow the seed, and outlast a killed process.
 """
 
-from __future__ import annotations
-
 import _multiprocessing  # type: ignore[import-not-found]
 import _posixshmem  # type: ignore[import-not-found]
 import errno

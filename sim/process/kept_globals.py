@@ -4,8 +4,6 @@ Such a function uses the test's copy of the app. So an app that keeps its data o
 and one that replicates nothing would have its data on every host.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping
 from functools import cached_property

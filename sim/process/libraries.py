@@ -1,7 +1,5 @@
 """Adapts libraries that keep threads or event loops of their own, or that ask a subprocess about the system."""
 
-from __future__ import annotations
-
 import _multiprocessing  # type: ignore[import-not-found]
 import asyncio
 import ctypes.util

@@ -4,8 +4,6 @@ A library calls an imported function through a slot in its global offset table, 
 Changing the slot affects this library alone and, unlike ``LD_PRELOAD``, works in a process that already runs.
 """
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 import os

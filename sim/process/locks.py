@@ -3,8 +3,6 @@
 The methods of the built-in types are replaced, so this also holds for locks that are older than the world.
 """
 
-from __future__ import annotations
-
 import _multiprocessing  # type: ignore[import-not-found]
 import _thread
 import queue

@@ -4,8 +4,6 @@ The logger objects stay shared, since shared libraries keep them in their global
 a process assigns to them holds only during its turns. So each process starts from the test's configuration.
 """
 
-from __future__ import annotations
-
 import logging
 import logging.config
 from logging import Logger

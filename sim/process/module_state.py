@@ -3,8 +3,6 @@
 Looking must not change a run. So it runs no code of the app, and keeps no object alive that could own a socket.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 from collections import deque

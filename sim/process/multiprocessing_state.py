@@ -3,8 +3,6 @@
 Each of them is swapped at every turn, so a program gets them only when it first uses one of these modules.
 """
 
-from __future__ import annotations
-
 import itertools
 import subprocess
 import sys

@@ -4,8 +4,6 @@ Their writes bypass the page cache, so a power cut loses none of them. Other lib
 the machine's folder; see ``file_guard.py``.
 """
 
-from __future__ import annotations
-
 import glob
 import os
 import sys

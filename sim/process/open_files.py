@@ -1,7 +1,5 @@
 """Tracks the working directory, descriptors, buffers and file locks of a process, so that it loses them at its end."""
 
-from __future__ import annotations
-
 import os
 from collections import deque
 from collections.abc import Callable

@@ -5,8 +5,6 @@ now, and write it when the test closes the file. So each such file object gets m
 Stand-ins for their classes would slow every ``print``, and move the places at which threads are preempted.
 """
 
-from __future__ import annotations
-
 import gc
 import io
 import logging

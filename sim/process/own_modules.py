@@ -4,8 +4,6 @@ The test's copy of an installed package is hidden only once the process imports 
 the test runs on the host may need it, and the turns pay nothing for it.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager

@@ -1,7 +1,5 @@
 """Repeats the test's patches in a module that a process has loaded anew. Otherwise the real function would run."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from types import FunctionType, MethodType, ModuleType
 from typing import Any

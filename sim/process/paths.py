@@ -4,8 +4,6 @@
 is also a place at which a fault may strike.
 """
 
-from __future__ import annotations
-
 import errno
 import importlib
 import os

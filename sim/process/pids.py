@@ -1,7 +1,5 @@
 """Simulated process ids. A process sees only those of its own machine. Each program leads a session."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

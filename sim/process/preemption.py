@@ -10,8 +10,6 @@ A place is named by the text of its line. A replay switches only at the recorded
 ``print`` would take time, and so change all later draws.
 """
 
-from __future__ import annotations
-
 import bdb
 import inspect
 import linecache

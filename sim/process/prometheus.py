@@ -4,8 +4,6 @@ Each process loads that library anew, so the test would read None without a hint
 well import the library for its parser, or for metrics of its own.
 """
 
-from __future__ import annotations
-
 import logging
 from functools import cache, wraps
 from typing import Any

@@ -5,8 +5,6 @@ sockets of the process are compared after each turn of a thread. That also finds
 those that are still open, so ``database_drivers.py`` asks before it connects. Windows offers none of this.
 """
 
-from __future__ import annotations
-
 import _socket
 import ipaddress
 import os

@@ -4,8 +4,6 @@ Main threads run on the test's own thread, so only a signal can interrupt them. 
 uses the interval timer, and a watching thread would make ``fork`` unsafe. Only Linux has such timers.
 """
 
-from __future__ import annotations
-
 import ctypes
 import signal
 import sys

@@ -3,8 +3,6 @@
 The real kernel sees one process, and would grant every lock.
 """
 
-from __future__ import annotations
-
 import errno
 import math
 import os

@@ -1,7 +1,5 @@
 """What Python does between the end of a program's main thread and the end of its process."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Mapping
 from weakref import WeakKeyDictionary

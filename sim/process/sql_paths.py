@@ -1,7 +1,5 @@
 """Finds the expressions that name a file in SQLite's ATTACH and VACUUM INTO."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 

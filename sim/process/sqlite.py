@@ -4,8 +4,6 @@ SQLite's own wait sleeps in C, where the thread that holds the lock would never 
 power cut loses the commits that ``PRAGMA synchronous`` has left unsynced.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import sqlite3

@@ -3,8 +3,6 @@
 Unlike the places of targeted faults, these include the calls inside libraries, since a program often hangs there.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 import traceback

@@ -5,8 +5,6 @@ a world is open. Those of ``stand_in`` call their original unless the caller is 
 and real threads are not affected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from types import FunctionType

@@ -1,7 +1,5 @@
 """Starts the children of ``multiprocessing`` as "spawn" does, since a running stack cannot be copied as for "fork"."""
 
-from __future__ import annotations
-
 import sys
 from concurrent.futures import ProcessPoolExecutor
 from concurrent.futures import process as executors

@@ -1,7 +1,5 @@
 """Keeps the standard streams of the test usable, whatever programs do to them."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from io import TextIOWrapper

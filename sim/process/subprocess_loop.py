@@ -1,7 +1,5 @@
 """The methods of a program's event loop for pipes and subprocesses."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import subprocess

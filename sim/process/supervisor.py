@@ -1,7 +1,5 @@
 """Decides when a program with ``restart=True`` starts again, and which of its errors still fail the run."""
 
-from __future__ import annotations
-
 import asyncio
 
 from gossamer.sim.base.errors import SimError

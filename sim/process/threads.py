@@ -1,7 +1,5 @@
 """``threading.Thread``, ``time.sleep`` and thread pools in a simulated process."""
 
-from __future__ import annotations
-
 import _thread
 import asyncio
 import ctypes

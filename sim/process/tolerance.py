@@ -1,7 +1,5 @@
 """Implements ``World.tolerate``: errors that a real process survives are logged, and do not fail the run."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ They release what later worlds share with this one, such as a global lock, a rea
 raises ``WorldEnded`` meanwhile, which no ``except Exception`` catches. Code that still does not end is left suspended.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import sys

@@ -1,7 +1,5 @@
 """Tests shared state under random combinations of faults, with clients on all nodes and all checkers."""
 
-from __future__ import annotations
-
 from gossamer.mesh.base.state_config import StateConfig
 from gossamer.mesh.core.config import NodeConfig
 from gossamer.sim.chaos.draws import CORE, draw_plan

@@ -1,7 +1,5 @@
 """Tests the promise of ``flush`` under power cuts."""
 
-from __future__ import annotations
-
 from gossamer.sim.convergence import converged, everybody_sees_everybody
 from gossamer.sim.scenario import scenario
 from gossamer.sim.world import World

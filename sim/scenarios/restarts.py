@@ -1,7 +1,5 @@
 """Tests that nodes catch up after restarts, late joins and long absences."""
 
-from __future__ import annotations
-
 from gossamer.sim.checkers.overlay import connected
 from gossamer.sim.checkers.stability import check_floors
 from gossamer.sim.convergence import check_values, converged, everybody_sees_everybody

@@ -1,7 +1,5 @@
 """Tests the simplest partition: both sides write, and then it heals."""
 
-from __future__ import annotations
-
 from gossamer.sim.checkers.rounds import demand_rounds
 from gossamer.sim.convergence import check_clocks, converged, everybody_sees_everybody
 from gossamer.sim.scenario import scenario

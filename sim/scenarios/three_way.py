@@ -1,7 +1,5 @@
 """Tests unusual partitions: into three parts, from the start, in one direction, and flapping."""
 
-from __future__ import annotations
-
 from gossamer.sim.convergence import check_clocks, converged, everybody_sees_everybody
 from gossamer.sim.scenario import scenario
 from gossamer.sim.world import World

@@ -1,7 +1,5 @@
 """Routes psycopg 2 and 3 through the simulated network in a world with a ``Postgres``, and only in such a world."""
 
-from __future__ import annotations
-
 import importlib
 import itertools
 import math

@@ -1,7 +1,5 @@
 """A proxy between simulated sockets and a real server. It also fires the server's timers in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

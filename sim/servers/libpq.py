@@ -4,8 +4,6 @@ Its system calls are redirected to the functions here. Wait callbacks of the dri
 and cancel requests, and psycopg2 refuses COPY with one.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import fcntl

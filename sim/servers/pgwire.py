@@ -3,8 +3,6 @@
 The formats are in the chapter "Frontend/Backend Protocol" of its manual.
 """
 
-from __future__ import annotations
-
 import json
 import struct
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The real PostgreSQL as the program of a host."""
 
-from __future__ import annotations
-
 import hashlib
 import inspect
 import os

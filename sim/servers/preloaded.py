@@ -1,7 +1,5 @@
 """The base of ``Postgres`` and ``Redis``, whose clock comes from a preloaded library. That needs no namespaces."""
 
-from __future__ import annotations
-
 import signal
 import socket
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """The real Redis as the program of a host."""
 
-from __future__ import annotations
-
 import shutil
 import socket
 from collections.abc import Mapping

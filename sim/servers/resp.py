@@ -1,7 +1,5 @@
 """A minimal codec for the Redis protocol (RESP), for ``Redis.query`` and the HTML report."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from io import BytesIO
 from typing import Any

@@ -4,8 +4,6 @@ No code of the test runs after SIGKILL or ``os._exit``. So each folder has a wat
 cleans up when the test and all its forks have closed the other end.
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import shlex

@@ -1,7 +1,5 @@
 """What all real servers share: a folder on their host, and starts, stops and restarts there."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Mapping

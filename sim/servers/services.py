@@ -1,7 +1,5 @@
 """The interface through which real servers use a ``World``, without importing it."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from typing import Any, Protocol
 

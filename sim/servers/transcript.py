@@ -4,8 +4,6 @@ A server can read things that are not simulated, such as ``/proc``. If two runs 
 show whether a server was the first to differ, and how. The trace cannot, since it has only the sizes of packets.
 """
 
-from __future__ import annotations
-
 import textwrap
 import zlib
 from collections import deque

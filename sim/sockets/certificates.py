@@ -3,8 +3,6 @@
 OpenSSL reads only the real clock. A certificate that is made inside a world has simulated dates, and would be refused.
 """
 
-from __future__ import annotations
-
 import ssl
 import time
 from typing import Any, Final

@@ -3,8 +3,6 @@
 Loss, delay and retransmission are those of ``sim.machine.stream``.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections import deque

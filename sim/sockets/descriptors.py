@@ -4,8 +4,6 @@ As on Linux, duplicates and inherited descriptors share one open file, which end
 a number that no real descriptor has. A pipe keeps its real number, so that C code can use it.
 """
 
-from __future__ import annotations
-
 import errno
 import gc
 import itertools

@@ -1,7 +1,5 @@
 """Finds the addresses that programs have dialled but never reached, since such a run may have tested nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from gossamer.sim.machine.dial import SelectivePort

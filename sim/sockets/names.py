@@ -1,7 +1,5 @@
 """The simulated DNS resolver. It knows the names of a world's machines and ``localhost``, and answers at once."""
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 from typing import Any, Final, NamedTuple

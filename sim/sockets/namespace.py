@@ -4,8 +4,6 @@ A namespace belongs to a thread, and to the threads that it starts. So the test'
 passes. That needs ``CAP_SYS_ADMIN``. A forked child gets it from a user namespace, but its thread cannot return.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import socket

@@ -1,7 +1,5 @@
 """The options of a simulated socket, with the defaults of Linux. Most are only stored."""
 
-from __future__ import annotations
-
 import errno
 import operator
 import socket

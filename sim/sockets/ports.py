@@ -1,7 +1,5 @@
 """Linux's rules for two sockets that want the same port."""
 
-from __future__ import annotations
-
 import os
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Pipes and inherited files. They stay real, so that C code can use them, and only their waits are simulated."""
 
-from __future__ import annotations
-
 import errno
 import os
 import select

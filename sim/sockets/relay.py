@@ -4,8 +4,6 @@ While such a connection is open, virtual time passes no faster than real time. O
 end before the server has answered.
 """
 
-from __future__ import annotations
-
 import selectors
 import socket
 from typing import Final

@@ -4,8 +4,6 @@ OpenSSL has its own random numbers, so the bytes of TLS differ in each run, and 
 certificates and tickets. Neither may reach the trace or the timing. So the network sees a placeholder for each record.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

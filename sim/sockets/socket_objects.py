@@ -4,8 +4,6 @@ The object stays a plain ``socket.socket``, since libraries such as trio check t
 descriptor, so a call that is not simulated fails with ``EBADF``, and reaches no network.
 """
 
-from __future__ import annotations
-
 import array
 import errno
 import math

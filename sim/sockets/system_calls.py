@@ -1,7 +1,5 @@
 """Replacements for functions of ``socket``, ``ssl`` and ``select``. The first argument of each is the world's loop."""
 
-from __future__ import annotations
-
 import _socket
 import errno
 import operator

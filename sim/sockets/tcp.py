@@ -1,7 +1,5 @@
 """A simulated TCP socket: listening, connecting, and the calls on a connection."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import struct

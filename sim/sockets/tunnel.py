@@ -1,7 +1,5 @@
 """Lets native code in a private network reach a real server that the test shares."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Callable

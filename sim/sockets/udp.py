@@ -1,7 +1,5 @@
 """A simulated UDP socket. Datagrams may be lost, repeated and reordered."""
 
-from __future__ import annotations
-
 import errno
 import ipaddress
 import socket

@@ -1,7 +1,5 @@
 """A simulated Unix stream socket. As on Linux, its data arrives at once, and no fault of the network reaches it."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

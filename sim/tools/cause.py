@@ -1,7 +1,5 @@
 """Chooses the moment at which the report of a failed run opens. A final assertion is usually long after its cause."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """An executor for a Dask cluster that may lose its scheduler or all of its workers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from concurrent.futures import BrokenExecutor, Executor, Future
 from threading import Thread

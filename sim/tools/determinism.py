@@ -4,8 +4,6 @@ The second process runs another seed first, which also exposes state that a run 
 first event that differs is reported with the source lines that caused it. The nondeterminism is there or just before.
 """
 
-from __future__ import annotations
-
 import os
 import pickle
 import subprocess

@@ -1,7 +1,5 @@
 """Runs the seeds of a swarm on all paired machines, which get a copy of the scenario's code."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from concurrent.futures import Future

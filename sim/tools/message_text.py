@@ -1,7 +1,5 @@
 """Describes messages between nodes in a few words, for reports."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from itertools import islice

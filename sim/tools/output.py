@@ -1,7 +1,5 @@
 """The output that the commands of ``gossamer sim`` share: their files, and the conclusion of a search."""
 
-from __future__ import annotations
-
 import json
 import time
 from dataclasses import replace

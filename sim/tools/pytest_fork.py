@@ -1,7 +1,5 @@
 """Runs a simulated test in a forked child, together with its fixtures: for ``--sim-fork``, and for a second run."""
 
-from __future__ import annotations
-
 import signal
 from functools import partial
 from typing import Any

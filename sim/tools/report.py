@@ -5,8 +5,6 @@ with ``<``, ``>`` and ``&`` escaped, and shown through ``textContent`` or on a c
 only the page's own script run.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -3,8 +3,6 @@
 Such a server can read things that no seed decides. The failure is then real, but a replay would not show it again.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from gossamer.sim.base.errors import SimError

@@ -7,8 +7,6 @@ A smaller run counts only if it fails with the same error at the same source lin
 faults, the smaller run must pass without them too. Otherwise it may fail merely because it has become too short.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial

@@ -1,7 +1,5 @@
 """Hides what hosts print, for the commands that repeat a scenario many times."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """How a long command stops. The first signal ends its search, and it saves what it has. A second Ctrl-C skips that."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import threading

@@ -1,7 +1,5 @@
 """Summarises the runs of many seeds: failures by cause, log messages, and what never happened."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

@@ -4,8 +4,6 @@ For each seed, a run without faults lists the places (``awaits.py``). Each place
 with a kill. Up to its fault, such a run equals the first one, so the fault finds its place.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Generator, Iterable, Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """``gossamer sim swarm --sweep``: shows the progress of a sweep (``sweep.py``), and saves what it finds."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Generator
 from contextlib import closing

@@ -10,8 +10,6 @@ replaces the workers while the caller is busy. A thread could not do that: a new
 working directory from its parent, and the caller may run a world meanwhile, whose hosts replace ``__main__``.
 """
 
-from __future__ import annotations
-
 import multiprocessing
 import signal
 import time

@@ -6,8 +6,6 @@ A round is one pass through the addresses of a candidate. A hint is an address t
 reported. A dial is crossed if another connection between the same two nodes has won (``dialer.py``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any, TypeAlias
 

@@ -8,8 +8,6 @@ A candidate is wanted if the overlay asks for a link to it. The attempts for all
 known node is a speculative candidate if no message needs a link to it either, so its round may be postponed.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

@@ -12,8 +12,6 @@ commit in the ``handshake``, so it decides, by these rules:
 ``candidates`` holds the addresses, ``reconnect`` decides when to dial them, and ``dial_attempts`` does so.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from types import MappingProxyType

@@ -4,8 +4,6 @@ At the limit, the new connection is accepted and an old one is closed. An honest
 slow connections lose their slots. Refusing the new one would let a flood of idle connections lock all nodes out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from gossamer.transport.address import host_of

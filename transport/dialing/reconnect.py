@@ -11,8 +11,6 @@ are dialed sparingly from both sides: a new node dials a few members at a time, 
 before they dial it. Most of these hints have become redundant when their turn comes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from gossamer.transport.backoff import FULL_JITTER, pause_after

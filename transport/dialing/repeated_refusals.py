@@ -1,7 +1,5 @@
 """Suppresses repeated reports of refused connections, so that a node that keeps retrying cannot flood the log."""
 
-from __future__ import annotations
-
 from gossamer.transport.address import host_of
 from gossamer.transport.bounded_dict import BoundedDict
 from gossamer.transport.identity import NodeId

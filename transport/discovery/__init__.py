@@ -5,8 +5,6 @@ fails reports that in ``explain``, and does not affect the others. Only ``Bootst
 no network. ``transport.system_env`` creates the other two.
 """
 
-from __future__ import annotations
-
 from gossamer.transport.discovery.bootstrap import Bootstrap
 
 __all__ = ["Bootstrap"]

@@ -3,8 +3,6 @@
 This source needs no retries of its own, because the dialer retries its hints without limit.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any

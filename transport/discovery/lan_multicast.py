@@ -4,8 +4,6 @@
 network interfaces as they change. The failure of one interface is recorded, and does not affect the others.
 """
 
-from __future__ import annotations
-
 import socket
 from collections import Counter
 from collections.abc import Callable, Mapping

@@ -14,8 +14,6 @@ Only the handshake authenticates a peer, so a replayed or relayed datagram cause
 datagram's source address and the announced port. For a host with many interfaces, that selects one that works.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections import Counter
 from collections.abc import Hashable

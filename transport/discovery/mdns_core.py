@@ -7,8 +7,6 @@ after a second, and its answer may take as long, which is more than a new node s
 announces without waiting for a conflict.
 """
 
-from __future__ import annotations
-
 import enum
 from random import Random
 

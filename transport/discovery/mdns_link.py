@@ -1,7 +1,5 @@
 """mDNS on one interface: carries out what ``mdns_core`` decides, and turns the records of other nodes into hints."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 

@@ -1,7 +1,5 @@
 """The DNS records of a node (DNS-SD, RFC 6763), and the messages that carry them. zeroconf encodes and decodes them."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Iterable, Sequence

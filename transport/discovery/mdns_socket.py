@@ -5,8 +5,6 @@ So this one is bound to the group's address. Not every system can send from such
 through another one, which is closed at once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

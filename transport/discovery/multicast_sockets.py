@@ -4,8 +4,6 @@ The multicast socket receives queries. All nodes of a host share its port, so it
 meant for one of them. The unicast socket has a port of its own. It sends queries and answers, and receives answers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

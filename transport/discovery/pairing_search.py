@@ -4,8 +4,6 @@ The new node knows neither the name nor the secret of the mesh. So both sides an
 which has nothing of the code in it.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial

@@ -7,8 +7,6 @@ Only the key varies, so the certificate is encoded here. Importing ``cryptograph
 8 MB to every node. This module parses nothing: libsodium signs, and OpenSSL reads the result.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import ssl

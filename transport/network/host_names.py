@@ -5,8 +5,6 @@ runs it in the loop's default executor, where a few such names would stall the p
 delay its exit. So lookups run on at most ``THREADS_MAX`` daemon threads, and callers with the same name share one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ipaddress

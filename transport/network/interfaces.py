@@ -3,8 +3,6 @@
 The list is not cached, because it changes with cables, Wi-Fi, VPNs and sleep. Reading it takes about 0.2 ms.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A peer is not authenticated until the handshake inside the WebSocket has ended. 
 connections are open, and how much is read from each. ``connection_limits`` does that for the time before the upgrade.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -1,7 +1,5 @@
 """Creates TCP sockets for links, with one port for IPv4 and IPv6, and with options for low latency."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import socket

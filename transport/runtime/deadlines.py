@@ -4,8 +4,6 @@
 adds a row to a heap, and the timer is moved when a deadline is earlier than all others.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager

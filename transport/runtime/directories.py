@@ -1,7 +1,5 @@
 """The ``Directories`` of a real machine. That protocol documents the methods."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext, suppress

@@ -4,8 +4,6 @@ The file is mapped to be read: the system loads the pages in use, and drops them
 name, so a crash leaves nothing behind.
 """
 
-from __future__ import annotations
-
 import _thread
 import contextlib
 import errno

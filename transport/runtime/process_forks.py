@@ -5,8 +5,6 @@ stays locked, and the links of a killed parent look alive. Closing the descripto
 would reuse their numbers while asyncio still uses them. So each number stays open, and is disconnected from its file.
 """
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 

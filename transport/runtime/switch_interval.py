@@ -7,8 +7,6 @@ number of objects has grown by a quarter. Loading a large space would start seve
 Both are settings of the whole process, so a node changes them only with ``NodeConfig.tune_interpreter``.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 import threading

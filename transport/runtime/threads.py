@@ -3,8 +3,6 @@
 A ``ThreadPoolExecutor`` would delay the program's exit, and refuses work once the exit has begun.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from queue import SimpleQueue

@@ -4,8 +4,6 @@ A thread is not enough. Decoding a state of 20 MB takes a few long calls into C 
 trigger garbage collections that stop all threads (measured: five pauses of 0.1 s for one snapshot).
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import pickle

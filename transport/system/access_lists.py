@@ -1,7 +1,5 @@
 """Access control lists of Windows, where the mode of a file protects nothing. Users are named by their SIDs."""
 
-from __future__ import annotations
-
 import ctypes
 import functools
 import msvcrt

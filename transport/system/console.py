@@ -1,7 +1,5 @@
 """Makes standard output and standard error behave alike on all systems, whether they are a terminal, pipe or file."""
 
-from __future__ import annotations
-
 import errno
 import os
 import select

@@ -1,7 +1,5 @@
 """Interrupts the main thread at intervals of the process's CPU time."""
 
-from __future__ import annotations
-
 import _thread
 import signal
 import sys

@@ -1,7 +1,5 @@
 """Detaches a process from open files and sockets while asyncio still uses their descriptors, for ``process_forks``."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

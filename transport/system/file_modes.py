@@ -3,8 +3,6 @@
 A caller gives back only the rights that it has withheld itself, so a mode that the user has narrowed stays.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -3,8 +3,6 @@
 It also waits for the data of other programs, so it does not pay for a few files.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import re

@@ -1,7 +1,5 @@
 """Opens, locks and renames files. Windows can neither rename nor delete a file that is open, so close it first."""
 
-from __future__ import annotations
-
 import errno
 import os
 import select

@@ -20,8 +20,6 @@ is closed. It ends those, and sends "daemons".
 KILL_AT may be "inf". It exits with the code of the command, as a shell reports it.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

@@ -1,7 +1,5 @@
 """Starts the watchdog process (``guard.py``), and receives the signals for its command. This works only on Unix."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -3,8 +3,6 @@
 Ctrl-Break would not do: it needs a console, and it would also end the programs that a node's steps have started.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import sys

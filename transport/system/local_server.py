@@ -1,7 +1,5 @@
 """Serves a ``local_socket`` on the event loop. It is a separate module so that clients need not import asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import socket

@@ -5,8 +5,6 @@ token, which a client sends first. The server locks that file for as long as it 
 a program that has taken over the port of a crashed server.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -4,8 +4,6 @@ The id of the system alone is not enough, since machines that were cloned from o
 user may read are used: with the others, a node of root and one of another user would seem to be on two machines.
 """
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Keeps a long pass through a mapped file from adding the whole file to the memory of the process."""
 
-from __future__ import annotations
-
 import mmap
 import sys
 

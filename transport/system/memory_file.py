@@ -1,7 +1,5 @@
 """Exposes bytes as a temporary file, for a library that loads keys only from a path."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import tempfile

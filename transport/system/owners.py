@@ -1,7 +1,5 @@
 """Gives a data directory that root creates to the user whose node will run in it. Windows does not need this."""
 
-from __future__ import annotations
-
 import os
 import stat
 import sys

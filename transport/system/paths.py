@@ -1,7 +1,5 @@
 """Portable paths: the user's state directory, reserved file names, and symbolic links."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -5,8 +5,6 @@ Some modes are not the user's mistake. Kubernetes adds the group's bits to every
 reads a file.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

@@ -1,7 +1,5 @@
 """Starts, stops and kills child processes, by signals on Unix and by job objects on Windows."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -8,8 +8,6 @@ After Ctrl-C, the threads get only the longest ``grace_s`` of the running nodes,
 them make their last writes, but a thread that runs until its node stops cannot keep the program alive.
 """
 
-from __future__ import annotations
-
 import atexit
 import logging
 import math

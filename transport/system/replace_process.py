@@ -1,7 +1,5 @@
 """Continues as another program, so that the shell sees one command with one exit code."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

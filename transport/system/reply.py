@@ -4,8 +4,6 @@
 blocks for ever when it sets the result.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Handles requests to stop the process: signals on Unix, and console events on Windows."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -5,8 +5,6 @@ a user only that user's own sockets, which is enough to tell whether the peer is
 the process of each socket, whose token has its user.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import subprocess

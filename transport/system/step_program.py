@@ -4,8 +4,6 @@ It reads a request from its standard input. It answers with an empty line when i
 with the outcome. See ``step_process`` for the other end.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import inspect
 import io

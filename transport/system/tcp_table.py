@@ -1,7 +1,5 @@
 """Lists the TCP connections of Windows with their processes, as ``netstat -o`` does."""
 
-from __future__ import annotations
-
 import ctypes
 import socket
 import struct

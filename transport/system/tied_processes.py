@@ -4,8 +4,6 @@ Its standard input is the channel between them, because that is the one handle w
 socket pair on Unix, and the writing end of a pipe on Windows. There the job object ends the processes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -1,7 +1,5 @@
 """The functions of Windows that Python does not wrap. Imported on Windows only."""
 
-from __future__ import annotations
-
 import ctypes
 import sys
 from collections.abc import Callable

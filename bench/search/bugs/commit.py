@@ -1,7 +1,5 @@
 """Two-phase commit with presumed abort (Mohan et al. 1986). If one participant commits, the other has to commit too."""
 
-from __future__ import annotations
-
 import random
 from enum import Enum, auto
 from functools import partial

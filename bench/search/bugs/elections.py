@@ -1,7 +1,5 @@
 """Raft's leader election, without a log (Ongaro and Ousterhout 2014, section 5.2). A term has at most one leader."""
 
-from __future__ import annotations
-
 import random
 from collections import defaultdict
 from enum import Enum, auto

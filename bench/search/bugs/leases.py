@@ -3,8 +3,6 @@
 No update is lost: no two acknowledged increments have written the same value. The tokens ensure that, not the clocks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter

@@ -1,7 +1,5 @@
 """What the subjects share: datagrams, durable files, and the faults of a run."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

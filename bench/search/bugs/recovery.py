@@ -4,8 +4,6 @@ As in Kafka, a write is acknowledged when all in-sync replicas have it, and a re
 set until it has caught up. A read of the in-sync replicas returns every acknowledged key.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

@@ -3,8 +3,6 @@
 An order gets at most one ticket, and a client receives the ticket of its own order.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

@@ -1,7 +1,5 @@
 """The untyped layer below ``Table``, with records as plain values. A node also serves its clients' tables with it."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress

@@ -1,7 +1,5 @@
 """``Table``: a mapping of ids to typed records."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, Mapping, ValuesView
 from contextlib import AbstractContextManager
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The TLS settings of a connection to a server, from the files that its URL names."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Mapping
 from contextlib import nullcontext

@@ -3,8 +3,6 @@
 Only commands with a ``--yes`` option prompt. A terminal does not prove that a person is there: scripts have one too.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from typing import Any

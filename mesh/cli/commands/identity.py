@@ -1,7 +1,5 @@
 """Looks up a node's id and generates mesh secrets, for ``gossamer id`` and ``gossamer secret``."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from gossamer.mesh.control.errors import ControlError, NoNode

@@ -1,7 +1,5 @@
 """The ``gossamer`` command and its list of subcommands."""
 
-from __future__ import annotations
-
 import os
 from functools import partial
 from importlib import import_module

@@ -1,7 +1,5 @@
 """Commands that read and write shared state. Slow imports are deferred, so that help answers at once."""
 
-from __future__ import annotations
-
 import signal
 from contextlib import suppress
 from pathlib import Path

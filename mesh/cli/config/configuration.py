@@ -1,7 +1,5 @@
 """Merges the sources of a member's configuration: flags, then ``--set``, then the environment, then the file."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Converts a node's options back to flags, so that a service can start it in another directory and environment."""
 
-from __future__ import annotations
-
 from collections.abc import MutableMapping
 from pathlib import Path
 from typing import Any

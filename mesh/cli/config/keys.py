@@ -1,7 +1,5 @@
 """Maps the accepted spellings of configuration keys to their canonical names, and suggests corrections."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterable

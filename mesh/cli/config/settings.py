@@ -1,7 +1,5 @@
 """Builds the settings of a node and its extensions from configuration keys, which mirror their dataclass fields."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import fields, is_dataclass, replace
 from typing import Any, TypeAlias

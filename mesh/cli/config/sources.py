@@ -1,7 +1,5 @@
 """Reads keys and values from a TOML file, the environment and ``--set``, without knowing what they mean."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass

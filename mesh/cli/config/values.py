@@ -1,7 +1,5 @@
 """Converts TOML values and strings to the type of an option or a setting. All functions raise ``Misused``."""
 
-from __future__ import annotations
-
 import os
 import re
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Opens a text in the user's editor, for ``gossamer edit``."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager

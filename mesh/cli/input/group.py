@@ -1,7 +1,5 @@
 """The click command and group classes, with lazy loading, help sections and suggestions for mistyped names."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache

@@ -4,8 +4,6 @@ The ids are consecutive. From just before the node may write until it has answer
 first one. A run that finds this file uses the same ids, and so adds only the records that are missing.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import time

@@ -1,7 +1,5 @@
 """Reads invitations, and reads and writes the files of administrators' keys. No error quotes their content."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

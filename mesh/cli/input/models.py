@@ -1,7 +1,5 @@
 """Loads the class that ``--model`` names."""
 
-from __future__ import annotations
-
 import sys
 from contextlib import redirect_stdout
 from pathlib import Path

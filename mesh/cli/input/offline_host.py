@@ -1,7 +1,5 @@
 """Lets a command that writes be the host of a stopped directory, with a node that uses no network."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Runs commands through a ``Client``, for ``--join``, locks and keys, and converts its errors to ``ControlError``."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator, Mapping
 from contextlib import aclosing, contextmanager

@@ -1,7 +1,5 @@
 """Suggests corrections for mistyped names ("did you mean …?")."""
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Iterable
 

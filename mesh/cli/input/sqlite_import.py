@@ -5,8 +5,6 @@ is then committed in parts, so that a second run completes one that was interrup
 keys, so a file without keys has to fit into one transaction.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from itertools import chain, islice

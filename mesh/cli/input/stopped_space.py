@@ -1,7 +1,5 @@
 """Opens a space of a stopped node for a command that only reads. That changes no file, and uses no network."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reads the tables of a stopped node in the command's own process, and gives the answers of a running node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping
 from itertools import islice
 from pathlib import Path

@@ -3,8 +3,6 @@
 The node writes nothing before the upload has ended. So a problem in the last row only has to break off the upload.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from itertools import chain

@@ -1,7 +1,5 @@
 """Lets a command that only reads outlast any change of the host of a shared directory: it begins again."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from functools import wraps

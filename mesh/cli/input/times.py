@@ -1,7 +1,5 @@
 """Parses times and durations on the command line, such as ``90m`` or ``2026-01-31``."""
 
-from __future__ import annotations
-
 import re
 import time
 from contextlib import suppress

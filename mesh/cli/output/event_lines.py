@@ -1,7 +1,5 @@
 """Prints the events of a running node, for ``gossamer up``."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any

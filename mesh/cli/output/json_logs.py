@@ -4,8 +4,6 @@ The set of fields is fixed, and each has one type: a search engine refuses a lin
 and stops at 1,000 fields. So values of the application go into one string.
 """
 
-from __future__ import annotations
-
 import asyncio
 import codecs
 import io

@@ -1,7 +1,5 @@
 """Formats the health columns of ``gossamer members``."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Resolves node ids to member names, for the output of commands."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from gossamer.mesh.base.escaping import escape

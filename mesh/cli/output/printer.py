@@ -1,7 +1,5 @@
 """Prints the result of a command, as text or JSON."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """Shows the progress of a long command on standard error."""
 
-from __future__ import annotations
-
 import sys
 
 from gossamer.mesh.base.escaping import escape

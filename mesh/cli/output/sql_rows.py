@@ -1,7 +1,5 @@
 """Prints the results of a query. No value can act on a terminal, or become a formula in a spreadsheet."""
 
-from __future__ import annotations
-
 import base64
 import csv
 import io

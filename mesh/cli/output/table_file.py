@@ -1,7 +1,5 @@
 """Writes the output of ``gossamer table export``, and tracks the records and fields that it has to omit."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """Writes output on a thread, so that a slow terminal or pipe cannot block a node."""
 
-from __future__ import annotations
-
 import io
 import os
 import queue

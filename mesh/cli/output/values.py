@@ -1,7 +1,5 @@
 """Parses VALUE on the command line, and formats values for terminals."""
 
-from __future__ import annotations
-
 import binascii
 import json
 import math

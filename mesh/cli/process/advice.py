@@ -1,7 +1,5 @@
 """Warns when ``gossamer up`` starts with options that are valid, but probably not what the user intended."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Lets a further member, such as a gateway, join through a local node, using that node's response to "invite"."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """``gossamer up --check``: checks a configuration and prints it, without starting or writing anything."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from operator import attrgetter

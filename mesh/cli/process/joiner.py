@@ -1,7 +1,5 @@
 """The client side of pairing: finds the member that shows the code, and gets the secret or an invitation from it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress

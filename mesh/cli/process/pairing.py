@@ -1,7 +1,5 @@
 """``gossamer up --pair``: gets the secret or an invitation from a member, and prepares the data directory."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """systemd integration for long-running commands: readiness and watchdog notifications, and configuration reloads."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Mapping

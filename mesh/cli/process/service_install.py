@@ -1,7 +1,5 @@
 """Installs and removes the node's background service. The node is stopped as late as possible, in case a step fails."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

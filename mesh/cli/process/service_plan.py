@@ -1,7 +1,5 @@
 """Decides which node ``gossamer service install`` means, and the command that starts it. This changes nothing."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -1,7 +1,5 @@
 """Signal handling for a node's process: the first signal stops it gracefully, and the second at once."""
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import os

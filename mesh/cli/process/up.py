@@ -1,7 +1,5 @@
 """``gossamer up``: a node in the foreground, until Ctrl-C, SIGTERM, or ``gossamer leave``."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

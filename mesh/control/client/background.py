@@ -1,7 +1,5 @@
 """Runs an event loop on a background thread, for clients in programs without asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Coroutine

@@ -1,7 +1,5 @@
 """``ClientBatch``: writes of a client that become one change."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from gossamer.crdt.core.value import check_key

@@ -1,7 +1,5 @@
 """The reads of a client's table in its blocking form. Those that the node's directory answers need no other thread."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from itertools import chain
 from typing import Any, overload

@@ -7,8 +7,6 @@ An exception in an inner block removes the latest steps of the transaction. That
 So an inner block holds the lock of the one around it, for which the writes of that block's other tasks wait.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

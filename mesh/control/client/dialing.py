@@ -1,7 +1,5 @@
 """Dials the addresses of members in staggered order, as in Happy Eyeballs, until one admits the client."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Implements ``Client.duplicates``."""
 
-from __future__ import annotations
-
 from contextlib import aclosing
 
 from msgspec.structs import replace

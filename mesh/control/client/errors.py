@@ -1,7 +1,5 @@
 """Errors of clients."""
 
-from __future__ import annotations
-
 from gossamer.crdt.core.root_errors import MayHaveHappened
 
 __all__ = ["MeshUnreachable"]

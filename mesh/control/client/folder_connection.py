@@ -4,8 +4,6 @@ When that node ends, each connection tries to start the next one in its own proc
 called a takeover. Failing over to another member instead would leave the directory without a node.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import ExitStack, asynccontextmanager, closing, contextmanager, suppress

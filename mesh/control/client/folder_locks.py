@@ -1,7 +1,5 @@
 """The file locks of the process that runs the node of a shared data directory. A lock ends with its process."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress

@@ -1,7 +1,5 @@
 """A client's side of a turn. ``mesh/control/turns/`` has the design."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A client's credentials in an invitation-only mesh, where they take the place of the shared secret."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Answers the requests of a table's reader (``crdt.tables.searches``) by asking the client's member."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import aclosing
 from typing import Any

@@ -1,7 +1,5 @@
 """Sends a client's write so that it takes effect once."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ They are an addition to the client's session, which the event loop keeps. That o
 and carries all streams. The node serves them as a part of it: with the same rights, and until the same end.
 """
 
-from __future__ import annotations
-
 import _socket
 import socket
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """``client.to_sqlite()``: writes the file in the client's process, from the rows that its member streams."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import aclosing
 from functools import partial

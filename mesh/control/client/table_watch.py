@@ -1,7 +1,5 @@
 """``ClientTableWatch``: the changes of a table, as a client reads them."""
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """Counts the ``with`` and ``async with`` blocks of a client, so that its SQL connections can end with the last one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """An asyncio client of the control socket, for the dashboard, the stdio MCP gateway and the demo."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The blocking client of the control socket, for commands. It also finds the local node that a command addresses."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, suppress

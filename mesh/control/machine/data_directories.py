@@ -1,7 +1,5 @@
 """Locates the data directories of this user's nodes, and their control sockets."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

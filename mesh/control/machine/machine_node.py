@@ -3,8 +3,6 @@
 The node that is installed as a service is recorded here too. It is usually the same.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

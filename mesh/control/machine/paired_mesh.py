@@ -1,7 +1,5 @@
 """Implements ``paired=True`` and ``--paired``, by which further nodes join the mesh of this machine's main node."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path

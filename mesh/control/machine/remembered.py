@@ -1,7 +1,5 @@
 """Saves a node's start options in its data directory, for the next ``gossamer up`` or ``run``. Backups omit them."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

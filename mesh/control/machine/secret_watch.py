@@ -5,8 +5,6 @@ who can read the new one. A command, a program or a pairing can make the change,
 so no event reports it. The member reads the files of that node instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

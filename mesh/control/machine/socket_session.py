@@ -6,8 +6,6 @@ Each message follows four bytes with its length. The client begins with ``HELLO`
 A node before 0.8 gets no request of the caller, since it would ignore the fields that it does not know.
 """
 
-from __future__ import annotations
-
 import errno
 import shlex
 import struct

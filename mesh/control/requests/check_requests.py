@@ -1,7 +1,5 @@
 """The control requests of ``gossamer check`` and ``gossamer compact``."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from typing import Any
 

@@ -4,8 +4,6 @@ The text is sent in chunks, and an import is spooled to disk. All work is done i
 and the rest on a thread, with a frozen copy of the space. A progress report has a ``stage``, ``done`` and ``total``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections.abc import AsyncGenerator, AsyncIterator, Callable

@@ -1,7 +1,5 @@
 """Keeps an import from repeating a unique value. It is written in many turns, so ``Rows`` sees only its parts."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from itertools import chain, islice
 

@@ -1,7 +1,5 @@
 """Runs each import in a task of the node, so that it completes even if its command is killed or the node stops."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 

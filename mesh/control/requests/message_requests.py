@@ -1,7 +1,5 @@
 """The control requests that send, publish and inspect messages, for commands and clients."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 from typing import Annotated, Any

@@ -1,7 +1,5 @@
 """The control requests about the node itself and its members."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable
 from typing import Annotated, Any

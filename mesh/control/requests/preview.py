@@ -1,7 +1,5 @@
 """The control request behind ``--dry-run``: it lists the data that a destructive request would lose."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from gossamer.mesh.control.server import dispatch

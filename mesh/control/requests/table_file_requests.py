@@ -3,8 +3,6 @@
 They work in short time slices, between which the node serves its peers. An import is spooled until it is complete.
 """
 
-from __future__ import annotations
-
 import asyncio
 import zlib
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """The control requests of an administrator. The command signs, so the administrator's key never reaches a node."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 from msgspec import Meta

@@ -1,7 +1,5 @@
 """The member's side of ``Client`` connections: it accepts sessions, limits them, and drains them at shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Finds the control requests that a node answers, and decodes them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import cache
 from importlib import import_module

@@ -7,8 +7,6 @@ The authors may still be writing, so there are two rounds. The first decides whe
 carries the administrator's signed notice, on which each member stops accepting writes to these logs.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress

@@ -5,8 +5,6 @@ node may lack any write from before its start. Once it has met a member, it has 
 for later writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from math import inf
 

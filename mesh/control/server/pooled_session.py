@@ -1,7 +1,5 @@
 """The node's end of a connection in a client's ``SocketPool``."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

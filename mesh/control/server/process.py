@@ -1,7 +1,5 @@
 """What control requests know of a node's process, and the request that ends it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Mapping

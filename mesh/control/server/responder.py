@@ -1,7 +1,5 @@
 """Dispatches control requests inside a node, from clients and the control socket, and checks their callers' rights."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

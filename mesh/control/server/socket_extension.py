@@ -1,7 +1,5 @@
 """The extension that lets commands reach a node inside a program."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The server side of the control socket, inside the node."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """The node's side of the turns. The package's docstring has the design."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """A fair lock for tasks and for the calls of ``caller_thread``, which get it without their loop if it is free."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

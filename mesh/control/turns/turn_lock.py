@@ -1,7 +1,5 @@
 """The lock behind the turn of a space, which the clients of a data directory and its node take alike (``turns``)."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterator
 from contextlib import suppress

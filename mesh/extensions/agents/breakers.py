@@ -9,8 +9,6 @@ A pause is measured in the successes of other providers, so that it fits work of
 seconds, since the others may be busy for long. If all providers fail, the cause is elsewhere, and none is paused.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Hashable, Iterator
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """``Call``: the context that an agent's function receives about the current call, such as its deadline and caller."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ If all calls returned together after a pause, they would divide the service's al
 several requests each would then all meet the limit again, and none would ever finish.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable
 
 

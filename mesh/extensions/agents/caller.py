@@ -1,7 +1,5 @@
 """The calling side of ``node.call``: picks a provider, sends the request, and fails over if that is safe."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Container, Coroutine, Generator, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Implements agent calls for ``Client``. The member that the client is connected to chooses the provider."""
 
-from __future__ import annotations
-
 import asyncio
 import builtins
 from collections.abc import AsyncGenerator, Callable

@@ -1,7 +1,5 @@
 """The settings by which a node chooses among the agents that offer a capability."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from math import inf
 

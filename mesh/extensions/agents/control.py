@@ -1,7 +1,5 @@
 """The requests with which commands and clients list, call and drain agents through a node."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import AbstractContextManager, aclosing, nullcontext

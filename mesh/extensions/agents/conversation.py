@@ -1,7 +1,5 @@
 """Conversations: several calls to the same agent that belong together."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from gossamer.transport.identity import NodeId

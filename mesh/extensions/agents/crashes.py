@@ -4,8 +4,6 @@ A crashed node gets calls until it is reported down. The retries of an item limi
 should not be spent on those calls. A preference for other providers would not help if all have crashed together.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from gossamer.mesh.core.extension import Context

@@ -7,8 +7,6 @@ clocks change by half an hour, and returns times that do not exist where they ch
 Source: crontab(5) and cron(8) of Vixie cron and cronie.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta, tzinfo

@@ -3,8 +3,6 @@
 They are stored with tasks. If the digest of a value changed, the next deploy would hold the tasks that have it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from enum import Enum
 from hashlib import blake2b

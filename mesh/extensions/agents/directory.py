@@ -9,8 +9,6 @@ left, one member drops the space, and each node writes its record to a new, empt
 per live node, and happens only after at least as many nodes have left.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from bisect import bisect_left

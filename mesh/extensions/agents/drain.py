@@ -1,7 +1,5 @@
 """Finds the functions that would have no provider if a member were drained, so that the operator can be warned."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from gossamer.mesh.base.dangers import Danger

@@ -1,7 +1,5 @@
 """Errors of calls by capability and of quotas."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, timedelta

@@ -1,7 +1,5 @@
 """Hashes a task's code, so that a replay can detect whether the code changed after the journal was written."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import linecache

@@ -1,7 +1,5 @@
 """Runs the agents of one node, and sends its calls: the implementation of ``node.add`` and ``node.call``."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Tells which ``call_each`` jobs use an agent. A provider sees only their calls, and not their ends."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable

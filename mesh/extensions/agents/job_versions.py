@@ -4,8 +4,6 @@ A runner that has missed a push starts with its old code, and cannot know that u
 push. So the job decides: it looks up the latest push, and only then gives items to runners.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Protocol

@@ -4,8 +4,6 @@ All state is at the caller, and ends with the call. The provider fetches large a
 result to it before it answers. So nothing is stored, and nothing has to expire.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator
 from contextlib import aclosing

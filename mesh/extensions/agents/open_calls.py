@@ -1,7 +1,5 @@
 """Tracks incoming calls, so that a graceful shutdown can finish them after redirecting their callers."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Any

@@ -4,8 +4,6 @@ One asyncio task for each slot of the providers takes batches from a common queu
 and no call waits at a provider while its timeout runs. A batch that was refused or lost returns to the queue.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import Counter, defaultdict, deque

@@ -1,7 +1,5 @@
 """``Parameters``: checks the arguments of a call against the annotations of its function."""
 
-from __future__ import annotations
-
 import inspect
 from collections import abc
 from collections.abc import Callable, Iterator, Mapping

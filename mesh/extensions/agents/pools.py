@@ -1,7 +1,5 @@
 """Pools: all agents of a namespace that offer one capability, and how busy they are now."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field
 

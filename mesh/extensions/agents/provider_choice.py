@@ -5,8 +5,6 @@ the better one is taken (Mitzenmacher 2001, "The power of two choices"), so that
 all choose the same provider. Old measurements decay, so a provider that was slow is tried again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import dataclass
 from math import inf

@@ -1,7 +1,5 @@
 """The record types with which a node describes its agents and their functions in the agent directory."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field

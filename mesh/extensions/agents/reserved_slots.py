@@ -5,8 +5,6 @@ by refusing the calls of jobs that have another slot. So no job loses its last o
 instead, since their timeouts would run there, and they could not move to a provider that becomes free sooner.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 
 STARVED_S = 1.0

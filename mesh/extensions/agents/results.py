@@ -1,7 +1,5 @@
 """Converts the result of a call or a task to the type that the caller gave as ``returns=``."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple, get_origin
 

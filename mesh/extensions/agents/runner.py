@@ -1,7 +1,5 @@
 """Runs one agent on a node: answers its calls, repeats its loops, and reports whether it is ready."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator

@@ -1,7 +1,5 @@
 """The spaces that hold the directory of agents. The extension reads them before it imports the directory's code."""
 
-from __future__ import annotations
-
 from gossamer.mesh.core.extension import Context
 
 SPACE = "mesh.providers"

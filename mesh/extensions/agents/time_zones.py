@@ -1,7 +1,5 @@
 """Finds a time zone by its name, in the newer of the system's tz database and the package ``tzdata``."""
 
-from __future__ import annotations
-
 import zoneinfo
 from contextlib import suppress
 from datetime import UTC, tzinfo

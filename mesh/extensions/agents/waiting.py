@@ -1,7 +1,5 @@
 """Context variables that let code waiting inside a task release the task's concurrency slot, and see its deadline."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from contextvars import ContextVar

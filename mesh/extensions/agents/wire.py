@@ -1,7 +1,5 @@
 """The wire format of a call to an agent, and of its response."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 import msgspec

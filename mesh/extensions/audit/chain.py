@@ -4,8 +4,6 @@ The hash of an entry covers the hash before it and the digest of its content. So
 continues another. Signatures name no mesh, so that they stay valid when its secret changes.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator
 from hashlib import sha256

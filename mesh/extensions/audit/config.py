@@ -1,7 +1,5 @@
 """Settings of a node's audit log."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

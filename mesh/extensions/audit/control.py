@@ -1,7 +1,5 @@
 """The requests of ``gossamer audit``. The command verifies the log itself."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 from typing import Any

@@ -1,7 +1,5 @@
 """The events of the audit log."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import ClassVar

@@ -1,7 +1,5 @@
 """Rate-limits the audit entries that others can trigger, so that a flood cannot evict the rest of the log."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 WINDOW_S = 3600.0

@@ -1,7 +1,5 @@
 """Writes a node's audit log to its disk in signed batches, and removes the oldest entries."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Decides which events of a node, and which signed trust statements, become entries of the audit log."""
 
-from __future__ import annotations
-
 from gossamer.mesh.base.dangers import Danger
 from gossamer.mesh.core.extension import Context
 from gossamer.mesh.extensions.audit.events import AuditLogAltered

@@ -3,8 +3,6 @@
 Only a log that has grown is shared, and only over links that exist. So an idle mesh sends nothing for it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -4,8 +4,6 @@ A new head needs a consistency proof that it extends the stored one. Without tha
 then grow beyond its former length. A head that was not extended is kept as evidence.
 """
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta, Struct

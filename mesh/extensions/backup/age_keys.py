@@ -3,8 +3,6 @@
 No error quotes a key, since a private one may have been given by mistake. All functions raise ``BackupError``.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable

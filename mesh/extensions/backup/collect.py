@@ -1,7 +1,5 @@
 """Fetches the members' data for a backup, through a running node. If a member is missing, the backup is partial."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncGenerator, Collection, Iterable

@@ -3,8 +3,6 @@
 pyrage converts a whole stream in one call, while ``zipfile`` writes and reads in pieces. So pyrage runs on a thread.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import threading

@@ -1,7 +1,5 @@
 """The extension that gives a node's data to a member that backs up the mesh."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress

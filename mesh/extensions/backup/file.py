@@ -7,8 +7,6 @@ ZIP's own checksums cover only the content of files. The last line also covers t
 complete. An encrypted backup is the same content in the age format. All functions block.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Records which backups have copied this node's private key, since anyone with such a file can impersonate the node."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Backs up, verifies and restores data directories of this machine. No node has to run."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

@@ -6,8 +6,6 @@ counts only if a writer in the backup has it too, or another reader still has th
 This compares what the members store. Whether a writer has already refused a snapshot would depend on timing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 

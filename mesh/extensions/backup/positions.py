@@ -6,8 +6,6 @@ members that stay: how far it has each log, blob and task. Those members may be 
 hashed. A folder needs no position of its own, since each push renews all of its blobs.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import AsyncGenerator, Iterable, Iterator
 from contextlib import aclosing

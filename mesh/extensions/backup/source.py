@@ -1,7 +1,5 @@
 """Copies and streams the data directory of this running node for a backup, on a separate thread."""
 
-from __future__ import annotations
-
 import shutil
 import tempfile
 from collections.abc import AsyncGenerator, Callable

@@ -1,7 +1,5 @@
 """Sends the same request to several keepers, and does not wait for one that is much slower than the others."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeAlias

@@ -1,7 +1,5 @@
 """``node.blobs``: large values, stored by a few members under the hash of their content."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Iterable

@@ -10,8 +10,6 @@ The first is written with each part and removed last, so a crash leaves no part 
 this node is a keeper has no parts here until that copy moves away. On a full volume, the storage removes all records.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Iterator

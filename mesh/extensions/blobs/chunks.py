@@ -1,7 +1,5 @@
 """Splits large data into chunks, and compresses those that become smaller."""
 
-from __future__ import annotations
-
 import base64
 import re
 import zlib

@@ -1,7 +1,5 @@
 """``client.blobs``: the blobs of the mesh, through a member."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable
 from contextlib import aclosing

@@ -5,8 +5,6 @@ It only reads their headers. Repair sends the data, so a slow link does not carr
 Earlier answers of offline keepers do not count: such a keeper may since have moved, evicted or lost its copy.
 """
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from itertools import islice

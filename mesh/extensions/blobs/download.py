@@ -1,7 +1,5 @@
 """Reads a blob from its keepers. Several parts are in flight at a time, so that the link is never idle."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator

@@ -1,7 +1,5 @@
 """Tracks the blob copies that this node is receiving, so that each has one sender and reserved disk space."""
 
-from __future__ import annotations
-
 import asyncio
 
 from gossamer.transport.identity import NodeId

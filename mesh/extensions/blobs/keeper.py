@@ -1,7 +1,5 @@
 """The server side of the blob store: handles reads, uploads, capacity checks, tombstones and damaged copies."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Lists the blobs of all members. Each member streams its headers, and the highest-ranking copy of each id is used."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterable, AsyncIterator
 from contextlib import suppress

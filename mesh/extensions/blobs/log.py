@@ -16,8 +16,6 @@ A put that replaces a tombstone records that delete in the ``head`` of its copie
 nothing to them, and they become the tombstone again when they expire.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from hashlib import blake2b
 

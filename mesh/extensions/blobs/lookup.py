@@ -1,7 +1,5 @@
 """Finds out which members have a blob, and whether it was deleted."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 Rendezvous hashing places the copies, so repair and hand-over need no agreement.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from gossamer.mesh.base import placement

@@ -17,8 +17,6 @@ Join   the union of the puts, less those that either side has deleted.
 Cost   one entry for each token, for good. A head lists only a few; keepers store more as rows (``token_rows.py``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from hashlib import blake2b

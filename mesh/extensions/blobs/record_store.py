@@ -10,8 +10,6 @@ acknowledged when it is on disk. All changes that are made during one commit go 
     x/SECOND/…     closed records that may be forgotten then
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import defaultdict

@@ -4,8 +4,6 @@ Placement uses only online members, and a node with ``keeper=False`` keeps no co
 this node with too few copies. It is then listed on disk, or ``blobs.confirm()`` would no longer know of it.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable
 from contextlib import suppress

@@ -8,8 +8,6 @@ copy stays.
 Tombstones are placed in the same way. Their number only grows, so each pass takes the next slice of them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Reads this node's blobs periodically, and repairs damaged ones part by part."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

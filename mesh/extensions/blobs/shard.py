@@ -1,7 +1,5 @@
 """The part of the blob store that runs on one node: stores and repairs its copies, and queries other members."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable

@@ -4,8 +4,6 @@ These are shortcuts for the case that nothing fails. They leave out each blob th
 uses ``Upload`` or ``Download``, which retry, choose other members and explain errors.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Reads the data of a blob from bytes, files or streams."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncGenerator, AsyncIterable, Callable, Coroutine, Iterable, Iterator, Mapping, Set

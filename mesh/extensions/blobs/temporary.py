@@ -1,7 +1,5 @@
 """Writes a downloaded blob to a path. A regular file is replaced atomically; a pipe or device is written directly."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -10,8 +10,6 @@ Rows are written before their header, so a crash in between can leave a wrong su
 remove a copy, and the scrubber counts the rows again after each start.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Uploads a blob to the first members in its rendezvous hash order that have enough free space."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Mapping

@@ -4,8 +4,6 @@ A long link needs many parts in flight to stay busy. On a slow link, the same nu
 their requests time out. So the window follows the time that answers take, and all transfers share it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable

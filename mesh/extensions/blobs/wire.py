@@ -6,8 +6,6 @@ Fields are positional, so those that blobs leave empty keep their places. Wall t
 sends as ``now_ms``; see ``log.local_until``.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, Any, TypeAlias
 
 import msgspec

@@ -1,7 +1,5 @@
 """Finds the driver for the scheme of a URL, and imports it when it is first used."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from importlib import import_module
 from typing import Any

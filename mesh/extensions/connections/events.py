@@ -1,7 +1,5 @@
 """Events of the connections to brokers, registries and archives."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import ClassVar

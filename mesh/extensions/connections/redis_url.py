@@ -1,7 +1,5 @@
 """Parses Redis URLs in the dialects of redis-py and Celery, for the archive and the broker drivers."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Supervises a connection to an external server: applies timeouts, reconnects with backoff, and reports its state."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import ssl

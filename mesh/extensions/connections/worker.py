@@ -1,7 +1,5 @@
 """A thread for a client library that blocks."""
 
-from __future__ import annotations
-
 import asyncio
 import queue
 import threading

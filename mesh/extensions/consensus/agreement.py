@@ -1,7 +1,5 @@
 """Switches a mesh between Raft voters and etcd without a command, once all members restarted with the new store."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Iterable

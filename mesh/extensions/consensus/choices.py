@@ -5,8 +5,6 @@ has no such record. A choice replaces all those that its author knew. So a delib
 partitions that chose independently have several when they merge.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import suppress
 

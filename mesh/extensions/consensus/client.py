@@ -1,7 +1,5 @@
 """A client's ``Backend``, which forwards calls to a member. Leases belong to the client, and survive a failover."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 

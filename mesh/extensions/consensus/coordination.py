@@ -3,8 +3,6 @@
 A node creates it at their first use, or if it is given an etcd.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from gossamer.mesh.core.extension import Extension

@@ -4,8 +4,6 @@ Addresses do not identify a cluster, and nor does etcd's cluster id: it changes 
 clusters with default settings. So the first member puts a random id below the prefix.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable, Collection

@@ -1,7 +1,5 @@
 """The agent of the demo's chapter ``failover``: a long sum, in steps that are recorded."""
 
-from __future__ import annotations
-
 import asyncio
 
 from gossamer.mesh.extensions.agents.agent import Agent

@@ -1,7 +1,5 @@
 """``gossamer demo``: runs three real processes on this machine through a scenario, and checks every step."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import shutil

@@ -1,7 +1,5 @@
 """The demo's last chapter: a task that continues when its process is killed."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Protocol
 

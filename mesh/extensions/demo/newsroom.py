@@ -1,7 +1,5 @@
 """The agent of ``gossamer demo --web``: a newsroom whose work takes time, sometimes fails, and asks an editor."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from random import Random

@@ -1,7 +1,5 @@
 """``gossamer demo --web``: a small mesh with work to do, which a person watches and breaks on its page."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from contextlib import suppress

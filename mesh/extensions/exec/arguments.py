@@ -1,7 +1,5 @@
 """Puts the name of an input into a command. No shell reads the result, but the command itself may be one."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

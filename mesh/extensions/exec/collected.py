@@ -4,8 +4,6 @@ A run replaces only files that an earlier run has written, and only if they are 
 of date therefore makes a run more careful, and needs no lock and no sync.
 """
 
-from __future__ import annotations
-
 import filecmp
 import json
 import os

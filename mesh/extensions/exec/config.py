@@ -1,7 +1,5 @@
 """The settings ``exec.…``."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 CORES_MAX = 256  # each running command is a stream, of which a node serves 512 for one member

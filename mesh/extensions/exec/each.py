@@ -4,8 +4,6 @@ An item returns to the queue only if its command has not begun, or if its machin
 the counts, "note" with a text about a machine, and one "item" for each input that was not done before.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

@@ -4,8 +4,6 @@ A failed input is not repeated, and a machine that lacks a package or disk space
 succeed. But the inputs themselves may be bad, so such a machine is tried again, at growing intervals.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Lists, sends and receives the files of a command, a part at a time. Threads do the reading and writing."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

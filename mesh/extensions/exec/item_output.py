@@ -1,7 +1,5 @@
 """What the command for one input prints. It is held back until the item has ended, since that may be repeated."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any, BinaryIO

@@ -1,7 +1,5 @@
 """What the jobs of both commands share."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncGenerator, Container, Iterable, Sequence

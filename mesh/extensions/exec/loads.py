@@ -1,7 +1,5 @@
 """Asks members for the load and the free disk of their machines, for `gossamer members`."""
 
-from __future__ import annotations
-
 import asyncio
 import shutil
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A machine's side of the protocol: runs each command in a fresh directory, for as long as its stream lasts."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import shlex

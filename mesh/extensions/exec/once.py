@@ -3,8 +3,6 @@
 Its events are "note", "output", and for each machine one "ended". That has a ``status`` if the command has ended there.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import closing

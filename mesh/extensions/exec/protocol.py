@@ -7,8 +7,6 @@ A ``File`` is followed by its ``Data``. ``Declined`` ends either stream, and mea
 Names and arguments are bytes, since those of an operating system need not be UTF-8.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import Annotated, Literal, TypeAlias

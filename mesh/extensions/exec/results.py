@@ -6,8 +6,6 @@ It replaces only what an earlier run has written for that input, and only if tha
 the same command line has written, since the result of another one may be wanted beside this, or may be outdated.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """A caller's side of the protocol, with one machine."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextlib import aclosing, asynccontextmanager, contextmanager
 from typing import NamedTuple

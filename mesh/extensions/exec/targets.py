@@ -1,7 +1,5 @@
 """The machines of a job: those that allow commands, or did when this node last saw them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Sequence

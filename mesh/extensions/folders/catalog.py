@@ -7,8 +7,6 @@ The head of a deleted folder stays for good, since a member may return with an e
 are only on disk. The digest has one part for each bucket of names, so a fetch skips most of them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Iterator
 from contextlib import aclosing, suppress

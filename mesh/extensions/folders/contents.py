@@ -8,8 +8,6 @@ The blobs carry the folder's name as a label, by which a release also finds thos
 They bypass the node's cache, since a pull keeps them as files.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Collection, Iterable, Mapping
 from contextlib import aclosing

@@ -1,7 +1,5 @@
 """The control requests about folders. Every command loads this module, so it imports the rest at first use."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
 from pathlib import Path

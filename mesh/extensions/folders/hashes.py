@@ -4,8 +4,6 @@ As in git's index, a file counts as unchanged while its inode, size, mtime and c
 back, but not the ctime. A hash is remembered only if every later write will change the ctime.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from typing import BinaryIO

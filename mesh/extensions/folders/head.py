@@ -1,7 +1,5 @@
 """The signed record of a folder's latest push or delete. Of two heads, the one with the greater ``rank`` wins."""
 
-from __future__ import annotations
-
 import re
 
 import msgspec

@@ -1,7 +1,5 @@
 """The patterns of a push's ``--exclude`` and ``--include``. They follow .gitignore, without negation and escapes."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from fnmatch import fnmatchcase

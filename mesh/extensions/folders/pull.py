@@ -1,7 +1,5 @@
 """Brings a directory to the latest version of a folder, once or after each push."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Callable, Collection, Sequence
 from contextlib import aclosing, nullcontext
 from functools import partial

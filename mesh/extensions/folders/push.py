@@ -1,7 +1,5 @@
 """Makes the files of a directory the new version of a folder, or deletes the folder."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing, suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Renews the unchanged blobs of a folder push in bulk. It sends only their names; a put exchanges a dozen headers."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Finds the nodes that run a folder's code (runners), and waits until they have loaded a pushed version."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Any

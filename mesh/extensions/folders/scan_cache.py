@@ -4,8 +4,6 @@ The command scans, and not the node, so this cache is a file. It follows the rul
 so a damaged or missing cache merely makes the scan read more.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Chooses and reads the files of a directory that is pushed."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -6,8 +6,6 @@ files wait beside the ledger, on the same file system, where the next pull conti
 that directory, so a file gets its final mode before another user can open it.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

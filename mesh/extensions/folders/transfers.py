@@ -3,8 +3,6 @@
 A message, a commit or a switch of threads costs more than the data of a small file, so a group shares them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Collection, Coroutine, Iterable, Iterator, Sequence

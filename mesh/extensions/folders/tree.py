@@ -4,8 +4,6 @@ A file is stored in pieces, each a blob of its own. So an interrupted transfer c
 that has grown costs only its end. Each blob begins with the folder's name, so no other data has the same hash.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from hashlib import blake2b

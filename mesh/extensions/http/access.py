@@ -1,7 +1,5 @@
 """Access control for the live page and the Yjs server: checks a request's host, origin, and token or certificate."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """Limits the requests of each caller: rate, open streams, and running calls."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, OrderedDict
 from collections.abc import Iterator, Mapping

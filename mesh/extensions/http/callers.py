@@ -1,7 +1,5 @@
 """Identifies callers by their token, and maps each to a namespace."""
 
-from __future__ import annotations
-
 import hashlib
 from abc import ABC, abstractmethod
 from collections.abc import Mapping

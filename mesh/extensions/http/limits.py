@@ -1,7 +1,5 @@
 """The limits of an HTTP server."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 REQUEST_BYTES_MAX = 8 << 20  # holds the 4 MiB of a call as JSON, where a file takes a third more

@@ -1,7 +1,5 @@
 """Converts JSON numbers to the type that a schema expects: in JSON 5.0 is an integer, and A2A has only floats."""
 
-from __future__ import annotations
-
 import base64
 import re
 from collections.abc import Container, Sequence

@@ -1,7 +1,5 @@
 """Determines the public URL and the client address of a request that came through a reverse proxy."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Logs why HTTP requests are refused, with a rate limit so that clients cannot flood the log."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

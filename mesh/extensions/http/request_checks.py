@@ -1,7 +1,5 @@
 """Checks each HTTP request before it is handled: origin, host, size, and type."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, Iterable, Mapping, MutableMapping

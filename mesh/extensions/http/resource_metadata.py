@@ -1,7 +1,5 @@
 """OAuth protected resource metadata (RFC 9728): how a client without a token finds the provider that issues one."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

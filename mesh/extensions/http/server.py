@@ -1,7 +1,5 @@
 """Serves an application of aiohttp at an address."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager

@@ -1,7 +1,5 @@
 """TLS of a gateway: its certificate, and callers identified by client certificates."""
 
-from __future__ import annotations
-
 import re
 import ssl
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Parses a file of bearer tokens, and reloads it when it changes."""
 
-from __future__ import annotations
-
 import hashlib
 import time
 import unicodedata

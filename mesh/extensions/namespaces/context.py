@@ -1,7 +1,5 @@
 """``PrivateContext``: a private namespace, presented to an extension as a mesh of its own."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping
 from contextlib import aclosing
 from functools import cached_property

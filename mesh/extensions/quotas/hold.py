@@ -1,7 +1,5 @@
 """The context manager of ``quota.hold()``. In a durable task, it leaves its units to the running attempt."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from functools import wraps

@@ -19,8 +19,6 @@ claimant needs a majority, and a holder half. Those sets overlap, so of two exch
    no claim is open. So either the claimant has seen the transfer, or the receiver has seen the result.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress

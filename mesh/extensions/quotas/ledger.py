@@ -30,8 +30,6 @@ Two totals bound what can be given back. Writes from before they were added lack
 Nodes that give back the same units at once make ``taken`` negative. That is recorded as excess before a take hides it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The names of the space, keys and requests of quotas. The extension needs them before it imports the rest."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
 

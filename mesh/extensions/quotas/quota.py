@@ -8,8 +8,6 @@ A node that stops hands its rights over (``HandOver``), and those of a retired n
 A node without a disk holds its rights under a lease (``lease.py``). ``ledger.py`` has the accounts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

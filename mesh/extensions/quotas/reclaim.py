@@ -5,8 +5,6 @@ so of two claimants at least one sees the other's claim or its result. A claiman
 claim: it yields to one with a smaller name, and waits for the others.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -5,8 +5,6 @@ neither clocks nor renewals are needed. An expired reservation is reclaimed like
 node returns, it repays those units.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """Tracks this node's use of a quota: the units held now, and those used within a sliding window."""
 
-from __future__ import annotations
-
 from collections import deque
 
 SLOTS = 60  # parts of a window that are counted together: usage leaves the window up to a sixtieth late, never early

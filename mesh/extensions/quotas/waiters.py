@@ -4,8 +4,6 @@ A free unit goes to the first caller that checks, since waiters only poll. It is
 starving. Source: the starvation mode of Go's ``sync.Mutex``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Groups the records that need repair into batches with the same keepers, which ``bulk`` then processes."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from itertools import islice
 from typing import NamedTuple

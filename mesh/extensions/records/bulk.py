@@ -4,8 +4,6 @@ The steps are those of ``reconciler`` and ``writer``, for the usual case only: a
 record then costs one fingerprint in each round. Other records are returned to ``repair``, which takes them one by one.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Iterable, Sequence
 from enum import Enum, auto

@@ -1,7 +1,5 @@
 """Serves the batched requests of ``bulk``: finds each local copy by its fingerprint, and applies the request."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 

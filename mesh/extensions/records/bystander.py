@@ -4,8 +4,6 @@ Those members may run their first tasks after this node has stopped. If it resta
 idempotency keys unused. This module keeps the store's list, so that a program without tasks need not import the store.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Quorum requests: sends one request to several keepers (replicas) of a task record, and collects the responses."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from functools import partial

@@ -1,7 +1,5 @@
 """The wall clock for task deadlines: the median of a few members' clocks, so one wrong machine cannot move it."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -5,8 +5,6 @@ moves. With few records it still takes part, so that they survive a further fail
 many it leaves at once, so that their number does not prolong its stop.
 """
 
-from __future__ import annotations
-
 from gossamer.mesh.extensions.records.client import Client
 from gossamer.mesh.extensions.records.log import members_with
 from gossamer.mesh.extensions.records.members import COPIES

@@ -1,7 +1,5 @@
 """Detects a task that was created on both sides of a partition, by asking unreachable members when they return."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Collection

@@ -4,8 +4,6 @@ A record may be stored on any members. It wins its id in two steps: first it get
 and then a search finds no other record. If two records both do this, the later search finds the other one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from gossamer.mesh.core.extension import Context

@@ -1,7 +1,5 @@
 """The errors that are raised when a task record or the Raft group lacks a quorum."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from gossamer.mesh.base.errors import MeshError

@@ -1,7 +1,5 @@
 """The events that ``node.events()`` reports about the storage of tasks."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import ClassVar
 

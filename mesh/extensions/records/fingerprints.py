@@ -4,8 +4,6 @@ A fingerprint has a checksum of the key, one of the content, and a digest of the
 two copies are equal. If checksums collide, a record is merely repaired individually.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterable, Iterator
 from hashlib import blake2b

@@ -6,8 +6,6 @@ u/UNTIL/AGE/KEY   nothing; the record that may be forgotten next is first
 The first of these is the name of a record in the index. AGE and UNTIL have 12 hexadecimal digits.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress

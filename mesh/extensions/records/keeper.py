@@ -5,8 +5,6 @@ All open copies are unverified after a start, since the disk may be a restored b
 is a copy that was fetched anew, or that got other keepers by a fetch.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Sequence

@@ -1,7 +1,5 @@
 """The fields of a task's summary (its head) by which a keeper indexes it, and the filters of a task list."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 import msgspec

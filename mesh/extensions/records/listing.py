@@ -1,7 +1,5 @@
 """Lists task records by scatter-gather. Each member filters its own copies, and sends the newest that match."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, suppress

@@ -16,8 +16,6 @@ Keepers change by joint consensus. A change takes effect with its line, and is u
 cases in which keepers change without a majority.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import TypeAlias
 

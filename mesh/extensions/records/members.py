@@ -3,8 +3,6 @@
 This is one node's view, and other nodes may have another. So it only proposes keepers: the log of a record names them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Iterable
 from math import inf

@@ -1,7 +1,5 @@
 """Reads one record from its keepers, page by page, and waits for it to change."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from gossamer.mesh.extensions.records.client import Client

@@ -1,7 +1,5 @@
 """Anti-entropy for one record: compares the local copy with the others, then updates, verifies or drops it."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import NamedTuple

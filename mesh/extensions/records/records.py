@@ -1,7 +1,5 @@
 """``Records``: creates, finds and lists records from any node, and keeps this node's share of them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress

@@ -11,8 +11,6 @@ The other is hashed by key. It has the records that never ran, which must not co
 also has all removals from before format 6.
 """
 
-from __future__ import annotations
-
 import struct
 from contextlib import suppress
 from zlib import crc32

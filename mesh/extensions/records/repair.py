@@ -8,8 +8,6 @@ Keepers change without a majority in four cases: see ``_is_last_of_two``, ``_may
 ``_take_over``.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress

@@ -6,8 +6,6 @@ them has also shown a copy that is not restored, or until a person sends ``Resum
 copy, because an entry in the journal would need a vote, which that copy must not cast.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from msgspec import msgpack

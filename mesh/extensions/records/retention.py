@@ -1,7 +1,5 @@
 """Deletes sealed (finished) task records when they expire, and evicts the oldest early at the disk limit."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

@@ -8,8 +8,6 @@ refill     gives a keeper that has returned the records that it lacks
 hand-over  makes sure, when this node stops, that each record is on a member that stays, and then adds further copies
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 

@@ -10,8 +10,6 @@ Changes reach the disk in their order, but a crash may come between any two. So 
 before its header, and removed after it.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from functools import partial

@@ -8,8 +8,6 @@ The other member cannot do the same after its restart, until the survivor has gi
 With three members the rule would be unsafe: the two that have ended may have a record that the third one lacks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import suppress
 from typing import NamedTuple

@@ -7,8 +7,6 @@ first keeper is never asked first. So it knows that the record has won, and gran
 Anything unusual ends this attempt, and the caller then searches all members.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from msgspec.structs import replace

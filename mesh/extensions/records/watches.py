@@ -4,8 +4,6 @@ A wake-up means only that the reader should read again. One that is lost costs t
 are also woken every few seconds, and when members change.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from gossamer.mesh.base.errors import Closed

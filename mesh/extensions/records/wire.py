@@ -5,8 +5,6 @@ Bodies and heads are opaque bytes: a keeper stores them, and a reader decodes th
 All structures are encoded as arrays. So the tags and the order of the fields are fixed, and their names are not.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from enum import IntEnum
 from typing import Annotated, NamedTuple, TypeAlias

@@ -1,7 +1,5 @@
 """Writes to one record: claims it, appends lines, and changes its keepers. ``log`` explains why that is safe."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from random import Random

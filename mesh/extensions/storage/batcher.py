@@ -1,7 +1,5 @@
 """Queues the requests to each member. Those that wait are sent together in one batch."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """Persists the detected jumps (steps) of a clock, so that deadlines can be corrected (``mesh/base/clock_steps.py``)."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 import msgspec

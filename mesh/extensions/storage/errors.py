@@ -1,7 +1,5 @@
 """Errors of records and blobs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from gossamer.crdt.core.root_errors import MayHaveHappened

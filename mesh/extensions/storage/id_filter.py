@@ -3,8 +3,6 @@
 Source: the counting filter of Fan et al. 2000, "Summary cache", section 5.3, with one hash.
 """
 
-from __future__ import annotations
-
 from zlib import crc32
 
 COUNTERS = 1 << 18  # one byte each; with 25,000 ids, 9 % of new ones are false positives

@@ -1,7 +1,5 @@
 """Collects changes to a store, and writes all that wait in one commit (group commit)."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, ItemsView

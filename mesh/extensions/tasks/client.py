@@ -1,7 +1,5 @@
 """The task API of ``Client``. It uses the same handles as a node, which read their journals through a member."""
 
-from __future__ import annotations
-
 import asyncio
 import builtins
 from collections.abc import Callable, Coroutine

@@ -4,8 +4,6 @@ A client computes the status of a task itself, from its entries. For each handle
 journal. A member that does not have that reader opens a new one, and the client reads from the beginning again.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from typing import Any, Literal
 

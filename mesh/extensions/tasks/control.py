@@ -1,7 +1,5 @@
 """The control requests with which ``gossamer task`` submits, lists, shows and changes tasks on a running node."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable

@@ -1,7 +1,5 @@
 """Finds the task that a person means: by its id, the beginning of its id, or its key."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any, Protocol

@@ -1,7 +1,5 @@
 """The control requests about tasks that only the live page needs."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The control request that lists the schedules of a mesh."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Any

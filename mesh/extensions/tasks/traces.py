@@ -1,7 +1,5 @@
 """Rebuilds tracing spans from task journals, so that a trace survives the nodes that held its spans in memory."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Callable, Container, Iterable, Iterator

@@ -1,7 +1,5 @@
 """A backend for agents outside of the mesh that speak A2A."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass

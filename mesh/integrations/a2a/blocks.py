@@ -4,8 +4,6 @@ A2A has no part for a tool call, so frameworks use data parts, in one of two sty
 ``tool_use`` or ``tool_result`` block, as in AgentScope. In "adk", the metadata names the kind, as in Google's ADK.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Mapping
 from dataclasses import dataclass, field

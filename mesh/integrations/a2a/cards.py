@@ -1,7 +1,5 @@
 """Agent cards: describe agents of the mesh to A2A clients, signed with the key of the node that serves them."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Any, NoReturn
 from urllib.parse import quote

@@ -1,7 +1,5 @@
 """``node.import_a2a``: adds an A2A agent outside of the mesh to the directory."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager

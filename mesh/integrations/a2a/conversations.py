@@ -4,8 +4,6 @@ A client may use one context for several agents, and each has its own value ther
 of the conversation, where data format 2 has it, and the others under ``ID/AGENT``.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator, Mapping

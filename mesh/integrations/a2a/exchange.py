@@ -1,7 +1,5 @@
 """Runs one turn with an external A2A agent: sends a message, and follows its task until it ends or needs input."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from contextlib import aclosing

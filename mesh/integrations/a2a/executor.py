@@ -1,7 +1,5 @@
 """``A2AExecutorAgent``: runs an ``AgentExecutor`` of the A2A SDK on the mesh."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """``A2AGateway``: the address at which A2A clients reach the agents of the mesh."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator, Collection

@@ -1,7 +1,5 @@
 """The gRPC binding of A2A, on an address of its own (the extra ``gossamer[a2a-grpc]``)."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import aclosing, asynccontextmanager, contextmanager, nullcontext
 from contextvars import ContextVar

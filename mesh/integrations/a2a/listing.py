@@ -1,7 +1,5 @@
 """Implements the A2A method ``ListTasks``: pages of tasks, the most recently changed one first."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Any

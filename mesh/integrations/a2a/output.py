@@ -7,8 +7,6 @@ of steps, except before its checkpoint. Such output is dropped only if nothing w
 has come again. The same holds for steps of a node that does not record their tries.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection
 

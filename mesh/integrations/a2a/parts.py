@@ -5,8 +5,6 @@ change is sent a second time as MessagePack, under a metadata key that other pro
 round trip in both directions. That copy only restores types: where a program has changed the JSON, the JSON counts.
 """
 
-from __future__ import annotations
-
 import base64
 import math
 from collections.abc import Iterable, Iterator

@@ -4,8 +4,6 @@ A target that does not answer is retried for ten minutes, which is enough for a 
 event is sent to it only once, until it answers. Other targets of the task do not wait for it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from contextlib import aclosing, suppress

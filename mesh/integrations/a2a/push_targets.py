@@ -1,7 +1,5 @@
 """Stores push targets: the webhook URLs at which A2A clients receive task events. All gateways share them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Carries the requests and events of an ``AgentExecutor`` through the mesh unchanged."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Assembles the reply of an A2A agent outside of the mesh from its events."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from hashlib import blake2b

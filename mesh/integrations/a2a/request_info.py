@@ -1,7 +1,5 @@
 """Extracts the caller, the protocol version, and the addressed agent and skill from an A2A request."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass, replace

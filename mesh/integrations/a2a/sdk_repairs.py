@@ -4,8 +4,6 @@ The SDK skips characters that are not base64, states that it does not know, and 
 sets ``final`` only when a task has ended, although a stream also ends at a question.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import re

@@ -3,8 +3,6 @@
 The node with the connection holds the task, and is named in its id. So any gateway can get, follow or cancel it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress

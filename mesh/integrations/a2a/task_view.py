@@ -1,7 +1,5 @@
 """Converts the events of a durable task to an A2A task and its updates, equally on gateways with equal options."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Turns the calls that this node's agents answer into items of its archive."""
 
-from __future__ import annotations
-
 from asyncio import CancelledError
 from itertools import count
 from typing import Any

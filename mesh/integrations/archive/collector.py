@@ -5,8 +5,6 @@ records are still on the keeper's disk. So after each start they are compared wi
 deletes no record before it is archived.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import deque

@@ -1,7 +1,5 @@
 """Converts archive rows to database columns for users' own queries, without I/O. The mesh reads only the packed row."""
 
-from __future__ import annotations
-
 import base64
 import json
 import math

@@ -1,7 +1,5 @@
 """The request with which ``gossamer history`` and the live page query the archive."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 from msgspec import Meta

@@ -1,7 +1,5 @@
 """Reads and writes the external archive database. It retries writes during an outage, and skips rejected rows."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Selects the archive driver for a database URL, and parses the URL options that all drivers share."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager

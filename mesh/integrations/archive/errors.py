@@ -1,7 +1,5 @@
 """The exception with which an archive driver rejects a row."""
 
-from __future__ import annotations
-
 from gossamer.mesh.base.adapter_errors import AdapterError
 
 __all__ = ["RowRefused"]

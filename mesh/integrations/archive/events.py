@@ -1,7 +1,5 @@
 """The event that reports rows which could not be archived."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import ClassVar
 

@@ -3,8 +3,6 @@
 Every node that stores a task forwards it, so it arrives as long as one of them runs. The writes are idempotent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import suppress

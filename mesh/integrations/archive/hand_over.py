@@ -4,8 +4,6 @@ An item needs no copy if the database has it, or if two of its holders stay: a m
 one of those two has it. All other items are offered to two members, which fetch those that they lack.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import aclosing, suppress

@@ -1,7 +1,5 @@
 """Implements ``node.history()``: queries all members and the external database, and merges their results."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress

@@ -1,7 +1,5 @@
 """``Archive``: the interface that database drivers implement, with its row and query types."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Annotated, Any, Literal, Protocol, TypeAlias, runtime_checkable
 

@@ -3,8 +3,6 @@
 A task is stored as the bytes of its journal, so archiving it decodes almost nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Literal
 

@@ -1,7 +1,5 @@
 """A node's own archive: the file ``archive.db`` in its data directory, or the same in memory."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sqlite3

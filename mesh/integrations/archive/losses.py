@@ -1,7 +1,5 @@
 """Counts and reports what a node could not archive."""
 
-from __future__ import annotations
-
 from math import inf
 
 from gossamer.mesh.core.extension import Context

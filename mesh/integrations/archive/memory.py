@@ -1,7 +1,5 @@
 """An archive in memory, for tests and simulated worlds."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Self
 

@@ -1,7 +1,5 @@
 """An archive in MongoDB: ``mongodb://USER@HOST/DATABASE``."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

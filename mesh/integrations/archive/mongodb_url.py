@@ -3,8 +3,6 @@
 Source  MongoDB's manual, "Connection String Options".
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """An archive in PostgreSQL 12 or later: ``postgresql://USER@HOST/DATABASE``."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress

@@ -3,8 +3,6 @@
 Source  PostgreSQL's manual, "Connection Strings" and "SSL Support".
 """
 
-from __future__ import annotations
-
 import os
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reads an archive by its URL, without a node."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import aclosing, closing
 

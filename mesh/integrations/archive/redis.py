@@ -5,8 +5,6 @@ PREFIX:KIND:index    a sorted set, ordered by text: each row once by time, state
 PREFIX:KIND:entries  a hash with each row's version and its members of the index, separated by spaces
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Self
 

@@ -1,7 +1,5 @@
 """Builds the SQL that the SQLite and PostgreSQL drivers share. User input is always a bound parameter."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

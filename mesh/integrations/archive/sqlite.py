@@ -1,7 +1,5 @@
 """An archive in a SQLite file: ``sqlite:///relative.db`` or ``sqlite:////absolute.db``."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Opens a SQLite file that one process writes while others read it. These functions block."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

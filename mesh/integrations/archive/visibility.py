@@ -1,7 +1,5 @@
 """Hides archived rows of private namespaces from outsiders: mirrored keys, and history from when they were public."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection
 
 from gossamer.mesh.core.extension import Context

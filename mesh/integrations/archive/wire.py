@@ -1,7 +1,5 @@
 """The archive's request names, file name and stream framing, which a node needs before it imports the rest."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Iterator
 from contextlib import aclosing
 

@@ -1,7 +1,5 @@
 """Converts between the message bodies of a broker and the arguments and values of the mesh."""
 
-from __future__ import annotations
-
 import re
 from base64 import b64decode
 from codecs import BOM_UTF8, lookup

@@ -1,7 +1,5 @@
 """Stores consumer positions in the mesh for brokers that do not track them, such as offsets in a RabbitMQ stream."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator, MutableMapping
 from typing import Any, Self

@@ -1,7 +1,5 @@
 """``Broker``: the driver interface to a queue, stream, topic or channel of a message broker."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping, MutableMapping, Sequence
 from types import MappingProxyType

@@ -1,7 +1,5 @@
 """The requests with which commands list broker routes and dismiss stopped ones."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import Any
 

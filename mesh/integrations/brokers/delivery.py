@@ -1,7 +1,5 @@
 """Retries the delivery of broker messages until the target accepts them, or they prove to be poison messages."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Hashable, Sequence
 

@@ -1,7 +1,5 @@
 """Parses and validates a route's source and target: one is in a broker, and one in the mesh. This does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from copy import copy
 from dataclasses import dataclass, replace

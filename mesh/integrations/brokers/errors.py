@@ -1,7 +1,5 @@
 """The errors of routes between a message broker and the mesh."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Hashable, Mapping
 
 from gossamer.crdt.core.root_errors import MeshError

@@ -1,7 +1,5 @@
 """The events of routes. ``route`` is always "SOURCE -> TARGET", without passwords."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import ClassVar

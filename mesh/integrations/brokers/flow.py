@@ -1,7 +1,5 @@
 """The base of inbound and outbound broker routes: counters, events, dead letters, and the choice of the active node."""
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Consumes broker messages into the mesh. It prefetches within a window, and acknowledges them after delivery."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import re

@@ -1,7 +1,5 @@
 """The Kafka driver: ``kafka://HOST,HOST/TOPIC?group=NAME``. The offsets are those of the consumer group."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from bisect import bisect_left

@@ -1,7 +1,5 @@
 """``MemoryBroker``: a queue or channel in memory, for tests and for the simulator."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

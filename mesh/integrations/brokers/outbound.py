@@ -1,7 +1,5 @@
 """Outbound routes: forward topic messages or calls from the mesh to a message broker."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, suppress

@@ -4,8 +4,6 @@ It uses the aiormq channel underneath aio-pika, whose messages cost less, and wh
 they are read: a conversion that fails would leave a message unacknowledged for ever.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging

@@ -1,7 +1,5 @@
 """Tracks what RabbitMQ does not report over AMQP 0-9-1: cluster identity, and the read offset of a stream."""
 
-from __future__ import annotations
-
 from collections.abc import MutableMapping, Sequence
 from datetime import UTC, datetime
 from typing import Any

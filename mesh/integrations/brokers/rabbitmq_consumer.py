@@ -1,7 +1,5 @@
 """Reads a RabbitMQ queue within a limit in bytes, although the server limits only the count of messages."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections import deque

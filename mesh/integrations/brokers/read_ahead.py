@@ -1,7 +1,5 @@
 """Prefetch control: decides how many more records a route takes from its broker. This does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from gossamer.mesh.integrations.brokers.broker import Record

@@ -6,8 +6,6 @@
 They use the client's connections directly: its commands would reconnect unnoticed, and convert each reply twice.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, MutableMapping, Sequence

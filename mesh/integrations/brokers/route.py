@@ -1,7 +1,5 @@
 """``Route``: the handle that ``node.bridge`` returns, to monitor and stop forwarding between a broker and the mesh."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Generator

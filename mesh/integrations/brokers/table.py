@@ -3,8 +3,6 @@
 The row of a route that has failed, or whose node has crashed, stays until the route runs again or is dismissed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Delivers broker records to tasks, calls and topics, and attributes each failure to the message or to the mesh."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress

@@ -7,8 +7,6 @@
 A hop names the mesh and not the node, since the way back may be a route of another node.
 """
 
-from __future__ import annotations
-
 from hashlib import blake2b
 from urllib.parse import quote, unquote
 

@@ -1,7 +1,5 @@
 """What a machine's owner offers, and how a caller divides that into workers."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from math import inf

@@ -1,7 +1,5 @@
 """The request of ``gossamer dask`` and of the live page."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Converts the arguments of a call to those of an imported MCP tool."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

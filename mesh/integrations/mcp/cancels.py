@@ -4,8 +4,6 @@ Only that notification cancels a task. A call also ends when its connection clos
 stops, and the SDK reports all of these alike, by cancelling the handler. Then the task continues.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress

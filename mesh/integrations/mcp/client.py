@@ -1,7 +1,5 @@
 """``node.import_mcp``: offers the tools of an MCP server as capabilities."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence

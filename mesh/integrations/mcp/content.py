@@ -1,7 +1,5 @@
 """Converts values of the mesh to MCP content, and back."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

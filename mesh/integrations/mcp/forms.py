@@ -1,7 +1,5 @@
 """Converts the type of a question's answer to a form for elicitation, and the filled form to the answer."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from contextlib import suppress

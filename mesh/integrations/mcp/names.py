@@ -1,7 +1,5 @@
 """Gives each function a tool name that strict clients accept, and finds the function for a name."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Container, Mapping

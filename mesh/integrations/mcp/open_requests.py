@@ -1,7 +1,5 @@
 """Matches an MCP response with a missing or unknown id to its request, which the SDK would wait for forever."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import mcp_types as types

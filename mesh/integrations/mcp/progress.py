@@ -1,7 +1,5 @@
 """Sends the MCP progress notifications of one call. The SDK sends them only if the client gave a progress token."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """Reads what an imported MCP server sends: the pages of its tools, and lines that the SDK cannot read."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Awaitable, Callable

@@ -8,8 +8,6 @@ Tasks that members have submitted have no key, and stored ones may lack it.
 Their HMAC detects only accidental changes.
 """
 
-from __future__ import annotations
-
 import hmac
 
 import mcp_types as types

@@ -1,7 +1,5 @@
 """Serves the capabilities of the mesh as MCP tools."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractContextManager, aclosing, asynccontextmanager, suppress

@@ -7,8 +7,6 @@ SDK's own sessions would tie a client to one process.
 A load balancer may send the cancel to another gateway than the call. That gateway passes it on through the mesh.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator, MutableMapping
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """Turns the events of a task into the result of its tool."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

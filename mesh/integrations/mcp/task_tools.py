@@ -3,8 +3,6 @@
 A client with the tasks extension gets the task's id at once instead.
 """
 
-from __future__ import annotations
-
 import json
 from contextlib import aclosing
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ An MCP task is the mesh's own, with the same id. The gateway keeps no state, so 
 The SDK has no types for it. Results are dicts, since the SDK would drop the required ``"ttlMs": null`` of a model.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from contextlib import aclosing, asynccontextmanager
 from datetime import UTC, datetime

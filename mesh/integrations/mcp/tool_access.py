@@ -1,7 +1,5 @@
 """Extends ``MeshAccess`` for the MCP server, which also addresses single agents and reads a task's full questions."""
 
-from __future__ import annotations
-
 from copy import copy
 from hashlib import sha256
 from typing import Any, NamedTuple, Protocol, Self

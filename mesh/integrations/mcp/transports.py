@@ -3,8 +3,6 @@
 The SDK reports most failures as "Connection closed" or "Server returned an error response". This module adds the cause.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

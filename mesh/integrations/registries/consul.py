@@ -3,8 +3,6 @@
 Source  Consul's HTTP API: ``/agent/service``, ``/agent/check``, ``/catalog/nodes`` and ``/health``.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

@@ -1,7 +1,5 @@
 """``dns://NAME[:PORT][?server=IP[:PORT]]``: all A and AAAA records of a name, such as a headless service."""
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """Queries the DNS servers that a ``dns://`` URL names, which the system resolver cannot do."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

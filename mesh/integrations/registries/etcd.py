@@ -1,7 +1,5 @@
 """``etcd://HOST,…[/PREFIX]``: one key for each node, ``/PREFIX/@nodes/ID``, which ends with its lease."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial

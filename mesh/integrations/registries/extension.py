@@ -1,7 +1,5 @@
 """The extension that announces a node in its registries, and dials the nodes that they list."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress

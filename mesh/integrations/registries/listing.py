@@ -1,7 +1,5 @@
 """Validates the entries of a service registry, which any program may have written, and extracts addresses to dial."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field

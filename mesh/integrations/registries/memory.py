@@ -1,7 +1,5 @@
 """A registry in memory."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

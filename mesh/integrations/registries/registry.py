@@ -1,7 +1,5 @@
 """The interface of a registry, its entries, and its drivers."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass

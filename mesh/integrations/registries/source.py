@@ -1,7 +1,5 @@
 """Resolves a registry URL or object in ``bootstrap`` or ``join``, and looks up nodes in it for clients."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import aclosing, suppress

@@ -1,7 +1,5 @@
 """``zookeeper://HOST,…[/PATH]``: one ephemeral znode for each node, ``/PATH/ID``, which ends with its session."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """A client's connection to a Yjs room: its permissions and its send queue, independent of the WebSocket library."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

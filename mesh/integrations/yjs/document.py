@@ -1,7 +1,5 @@
 """A pycrdt document that takes updates in any order, its initial content, and offsets in its texts."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The limits of Yjs rooms."""
 
-from __future__ import annotations
-
 from dataclasses import astuple, dataclass
 
 

@@ -4,8 +4,6 @@ Yjs counts UTF-16 units, so an edit can split a surrogate pair, such as an emoji
 U+FFFD. pycrdt shifts the text behind them instead, so it must never get to split one.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Tracks the clients that are present in a room, with the Yjs awareness protocol. Presence is not persisted."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from gossamer.mesh.integrations.yjs.wire import NULL, Awareness

@@ -1,7 +1,5 @@
 """The document that the Python program edits. Like that of a browser, it is a copy of the room's."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

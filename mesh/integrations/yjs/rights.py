@@ -1,7 +1,5 @@
 """Access control for Yjs rooms: in a mesh by invitation, a room has the permissions of the space that stores it."""
 
-from __future__ import annotations
-
 from gossamer.mesh.core.extension import Extension
 from gossamer.mesh.trust.policy import space_need
 from gossamer.mesh.trust.statements import Access

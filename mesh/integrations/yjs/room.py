@@ -1,7 +1,5 @@
 """A room that is loaded on this node: its document, its clients, and the edits that are not on disk yet."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

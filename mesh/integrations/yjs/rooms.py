@@ -1,7 +1,5 @@
 """``Rooms`` serves the Yjs documents of a space: admits clients, loads rooms on demand, and applies remote edits."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Iterable

@@ -1,7 +1,5 @@
 """Adapts aiohttp and ASGI WebSockets to one interface, and checks the ``Origin`` of their requests."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress

@@ -7,8 +7,6 @@ Compaction needs no leader. A node writes the merged update before it deletes th
 that node has seen. Nodes that compact at the same time leave one copy each, until the next compaction.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import defaultdict
 from contextlib import suppress

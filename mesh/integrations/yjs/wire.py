@@ -3,8 +3,6 @@
 The decoder of pycrdt is not used, since it accepts a truncated message, and numbers of any length.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from enum import Enum, IntEnum

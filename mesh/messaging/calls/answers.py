@@ -7,8 +7,6 @@ is sent only after that commit. So those writes take effect once, whenever eithe
 finished when its node crashed has left no answer, and runs again for a repeat.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

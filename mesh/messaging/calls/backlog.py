@@ -4,8 +4,6 @@ They count against the same bytes as those being handled. A full backlog drops m
 which also carries replies: a handler that waits for one could then never end.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from contextvars import Context
 from typing import NamedTuple

@@ -4,8 +4,6 @@ The program and the mesh's own requests have separate capacities. Otherwise a sl
 its node look unreachable for tasks, blobs and locks.
 """
 
-from __future__ import annotations
-
 from gossamer.mesh.messaging.content.shares import Shares
 from gossamer.transport.identity import NodeId
 

@@ -4,8 +4,6 @@ A message cannot wait for this in the backlog, since only its decoded body shows
 would lose the backlog's order, in which senders take turns and urgent messages come first.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections import deque

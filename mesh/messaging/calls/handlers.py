@@ -11,8 +11,6 @@ of a durable message. A slot is an idempotency key together with its sender and 
 message whose sender waits for an acknowledgement.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextvars import Context as Variables

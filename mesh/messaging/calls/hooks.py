@@ -1,7 +1,5 @@
 """Runs hooks around each call and each handler, for traces and metrics: ``node.instrument``."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext

@@ -13,8 +13,6 @@ own: other answers must not evict them, and they would fill shared limits for go
 Answers are numbered in order and keep their numbers, under which ``answers.py`` stores them on disk.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple, TypeAlias
 
 from gossamer.mesh.messaging.content.metadata import KeyScope

@@ -1,7 +1,5 @@
 """Decides which new work a node refuses while its stop waits for handlers."""
 
-from __future__ import annotations
-
 from gossamer.mesh.messaging.calls.registry import Registry
 from gossamer.mesh.messaging.content.metadata import read_about
 from gossamer.transport.errors import ValueRefused

@@ -1,7 +1,5 @@
 """Reports on both ends the messages that a receiver drops because its backlog is full, or because it stops."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 

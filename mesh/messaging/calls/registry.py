@@ -1,7 +1,5 @@
 """The handlers and hooks that a program registered. They stay when the node is restarted."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from functools import partial

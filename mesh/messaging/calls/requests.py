@@ -4,8 +4,6 @@ A message is handled at most once. A request is answered, fails with a typed err
 cancelled when the caller no longer waits.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, Literal

@@ -13,8 +13,6 @@ after ``SILENCE_S`` without a message. The request itself is handled at most onc
 The body of a request can be a stream too. The handler's node then opens it, and the roles are reversed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, Callable

@@ -5,8 +5,6 @@ of one of this node's own requests, which the handler's node opens like any othe
 MessagePack.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterable, Callable, Iterator

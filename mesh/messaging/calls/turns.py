@@ -7,8 +7,6 @@ A request must not overtake the messages that wait only for this reason, since i
 does overtake those that wait in the backlog because the limit of running handlers is reached.
 """
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_left
 

@@ -1,7 +1,5 @@
 """Encodes message bodies, and checks them against the type that the handler or the caller expects."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import (
     AsyncGenerator,

@@ -1,7 +1,5 @@
 """Counts messages that were dropped, and reports them as events."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Errors of handlers: how they are sent to the caller, and raised there."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 from functools import partial

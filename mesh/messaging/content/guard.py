@@ -7,8 +7,6 @@ of a caller. A node is presumed revoked if members refuse it as revoked, whether
 itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress

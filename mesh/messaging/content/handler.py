@@ -1,7 +1,5 @@
 """One registered handler: its signature, its time limit, and the errors with which it may end."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from types import FunctionType, MethodType

@@ -9,8 +9,6 @@ clean-up, or ignores the cancellation, is cancelled again ``CLEAN_UP_NS`` after 
 sooner if its node stops. Its deadline alone does not start that timer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging

@@ -13,8 +13,6 @@ On the wire this is a MessagePack map. Unknown entries are kept and passed on. N
 vouches for the one before it. Source: W3C Trace Context, level 1 (2021), sections 3.2 and 3.3.
 """
 
-from __future__ import annotations
-
 import re
 from abc import abstractmethod
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """One part of a body with several parts: text, a file, an image, data."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """``Message`` and ``Request``, as handlers receive them."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager

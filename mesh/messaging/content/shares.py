@@ -1,7 +1,5 @@
 """Divides a memory limit fairly among peers."""
 
-from __future__ import annotations
-
 from gossamer.transport.identity import NodeId
 
 

@@ -3,8 +3,6 @@
 Thousands of small objects that live for some seconds would scatter the heap, which slows every request by a fifth.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from typing import Any

@@ -4,8 +4,6 @@ Spans add a sixth to the CPU time of an empty call. So a busy node records only 
 names and attributes are put together when a span is read.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 import sys

@@ -1,7 +1,5 @@
 """The trace context of outgoing messages, and the spans of senders and handlers."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any, Protocol
 

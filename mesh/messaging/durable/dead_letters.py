@@ -1,7 +1,5 @@
 """Keeps the durable messages that could not be delivered, so that the application can inspect or redeliver them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from gossamer.mesh.messaging.config import MessagingConfig

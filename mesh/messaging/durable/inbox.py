@@ -9,8 +9,6 @@ Messages are handled in order, so the last number of each life is enough to reco
 A round is one pass of the sender through its unacknowledged messages. A refusal starts a new one (``outbox.py``).
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

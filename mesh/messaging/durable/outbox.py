@@ -9,8 +9,6 @@ cumulative. After a refusal or a lost link, a new round starts from the first un
 The pause after a refusal has full jitter (Brooker 2015, "Exponential backoff and jitter").
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator

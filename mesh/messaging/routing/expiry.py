@@ -4,8 +4,6 @@ A link queues plain bytes and knows no deadlines. So the deadline is an attribut
 queues while any such frame may be in them. Messages without a ``ttl`` cost nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from gossamer.mesh.messaging.content.drops import Drops

@@ -4,8 +4,6 @@ Both ends count the messages of a link. A node that stops sends its count last, 
 After any other end, the sender knows only that some may be.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 from contextlib import suppress

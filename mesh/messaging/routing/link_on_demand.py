@@ -4,8 +4,6 @@ In a large mesh the overlay links a node to only a few members, and relaying is 
 waits briefly for a dial, and is relayed only if that fails. ``mesh.protocol.link_cache`` decides when such links close.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from functools import partial

@@ -1,7 +1,5 @@
 """Delivers a node's messages to itself as a link would: in order, in a later turn of the loop, with backpressure."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from contextvars import Context

@@ -4,8 +4,6 @@ A link keeps the order by itself, so numbering starts only when a message is rel
 missing number, longer if much data was in flight, and then continues without it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from heapq import heappop, heappush

@@ -3,8 +3,6 @@
 Each message is delivered at most once. What has to arrive is repeated by the component that sent it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence

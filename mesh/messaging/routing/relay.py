@@ -16,8 +16,6 @@ A message names the run of its receiver, so that a restarted node does not handl
 end of the nonce, where a relay cannot change it.
 """
 
-from __future__ import annotations
-
 from collections import ChainMap
 from collections.abc import Callable, Mapping, Sequence
 from typing import TypeAlias

@@ -10,8 +10,6 @@ A poll is an ``ArrivalsAsk``. A plain message is a ``Send``, which gets no reply
 unconfirmed bytes for each receiver and priority. A priority, or ``way``, is a lane together with the flag ``urgent``.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from functools import partial

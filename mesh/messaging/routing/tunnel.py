@@ -5,8 +5,6 @@ protocols above ask again for what did not arrive. On a slow path they also ask 
 is not sent twice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 

@@ -5,8 +5,6 @@ loss. Each member with copies therefore takes the publisher's part in the exchan
 its offer until every online subscriber has answered that it needs none of them.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property

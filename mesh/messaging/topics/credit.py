@@ -20,8 +20,6 @@ for a member that has received nothing for ``PATIENCE_NS``, or for more than ``A
 subscriptions may overflow, and then drop their oldest messages.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from contextlib import suppress
 

@@ -8,8 +8,6 @@ A publisher that cannot reach a subscriber notes the outstanding sequences in th
 replicate. So the subscriber can count these messages as missed even if it never reaches the publisher again.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from functools import partial

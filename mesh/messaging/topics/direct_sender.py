@@ -17,8 +17,6 @@ follower is a subscriber for which this node has recently had a message. All top
 every direct frame, whatever its topic.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass

@@ -9,8 +9,6 @@ publisher and that member. So no member has to fetch or store a key. Both layers
 As with relays, an attacker who learns a node's key later can read what was recorded.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache, partial
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ Membership is shared state, so a node knows it during a partition too: the space
 each name. Messages use the topic ``groups.NAME``, so each is delivered at most once, or counted as missed.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Topic names and patterns: ``*`` matches one level, ``**`` any number of levels."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 TOPIC_BYTES_MAX = 256

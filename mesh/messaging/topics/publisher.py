@@ -1,7 +1,5 @@
 """Collects published messages for a moment, and signs them together."""
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_right
 from collections import deque

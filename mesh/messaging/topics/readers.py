@@ -1,7 +1,5 @@
 """Distributes received topic messages to the matching subscriptions of this node."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from heapq import nsmallest

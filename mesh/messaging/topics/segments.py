@@ -5,8 +5,6 @@ segment see it as a gap in that log. So the first frame after a segment carries 
 member that subscribes to none of its topics skips it. ``DIRECT`` and ``SUMMARISES`` are low bits of ``frame.hlc``.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable, Sequence
 from typing import Annotated, NamedTuple

@@ -4,8 +4,6 @@ The directory is replicated on all members. A publisher needs these lists to sen
 (``direct_sender.py``).
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from gossamer.mesh.messaging.topics.pattern import Pattern

@@ -1,7 +1,5 @@
 """One subscription: a bounded queue of messages, which drops the oldest when it is read too slowly."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Sequence

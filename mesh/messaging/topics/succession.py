@@ -5,8 +5,6 @@ restart. A log id begins with the number of that start, or run. An id without su
 run 0.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from gossamer.mesh.messaging.topics.topiclog import TOPICS, TopicLog, TopicLogs, run_of

@@ -17,8 +17,6 @@ Its ``shared`` head is the one that neighbours see, and does not advance for dir
 head is unknown, and ``GENESIS`` stands for it. A log has forked if its publisher has signed two versions of it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from functools import partial
 from itertools import repeat

@@ -6,8 +6,6 @@ the proof, as for spaces (``mesh.state.replica.model.fork_proof``). After that, 
 frames of that log. Messages that were delivered before are not taken back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from gossamer.mesh.base.messages import Evidence, Have, Want

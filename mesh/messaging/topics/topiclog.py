@@ -4,8 +4,6 @@ A new node should receive what was published since it joined. So it needs the he
 log keeps a few timestamped samples of its recent heads. Only durations are sent, so no clocks are compared.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice

@@ -1,7 +1,5 @@
 """The most recent topic messages, kept for peers that missed them."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from gossamer.mesh.protocol.effects import Slot

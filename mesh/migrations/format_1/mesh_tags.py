@@ -1,7 +1,5 @@
 """Finds the mesh of a data directory of format 1, by the hash of the mesh's name that each frame has."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from gossamer.mesh.base.errors import DataOfAnotherMesh

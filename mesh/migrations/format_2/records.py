@@ -4,8 +4,6 @@ Such a record has the layout of a blob. Its entries have the current encoding, b
 in the epoch of each line, and answers and requests are notes in the header. ``importer`` converts it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from hashlib import blake2b
 from typing import Any, TypeAlias

@@ -6,8 +6,6 @@ x/…            an index of the closed ones, which is not used
 t/ID           the tombstone of one that was imported
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import suppress
 

@@ -7,8 +7,6 @@ have blocks of both formats for any time.
 No entry changes, so an index has nothing to read again. It only records the new list of blocks.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial

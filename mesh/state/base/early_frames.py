@@ -1,7 +1,5 @@
 """The reorder buffer: holds frames (signed batches of changes) that arrived before those that they depend on."""
 
-from __future__ import annotations
-
 from gossamer.transport.frame import SignedFrame
 from gossamer.transport.identity import NodeId, Origin
 

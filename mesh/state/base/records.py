@@ -40,8 +40,6 @@
 Frames are keyed by their *last* sequence, so that "what follows n" is one seek.
 """
 
-from __future__ import annotations
-
 from gossamer.mesh.protocol.effects import Slot
 from gossamer.transport.base import KeyRange, Records
 from gossamer.transport.identity import KEY_BYTES, LOG_BYTES, Origin

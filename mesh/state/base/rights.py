@@ -16,8 +16,6 @@ A cutoff is a set of log positions, signed by an administrator (``mesh/trust/cut
 the keys that describe it in the mesh's internal spaces, such as its groups. Even a reader may write those.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 
 from gossamer.crdt.core.causal import Op

@@ -1,7 +1,5 @@
 """The node's services, which all spaces share. They keep this package from depending on the runtime."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass, field
 

@@ -4,8 +4,6 @@ The only writer of a space has its first fetch when another node writes, which c
 node must still start offline, so the disk also records for which spaces ``ready`` has returned.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from gossamer.mesh.state.base import records

@@ -4,8 +4,6 @@ Since the key is new, a counter is enough to make its log ids unique, and it com
 prefix shows any member that the writer has no disk, also when the member table has long forgotten it.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 

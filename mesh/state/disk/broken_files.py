@@ -5,8 +5,6 @@ a broken index without loss, and learns from an intact one exactly which rows ar
 wrong checksum, so they are repaired or reported like any other damaged record.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Collection, Iterator
 from contextlib import closing, suppress

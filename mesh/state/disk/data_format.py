@@ -14,8 +14,6 @@ The number is one line of text in a file of its own, and every later format must
 because opening that already changes it: SQLite recovers its log, and a file that looks broken is salvaged.
 """
 
-from __future__ import annotations
-
 import re
 import stat
 from pathlib import Path

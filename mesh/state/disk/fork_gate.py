@@ -4,8 +4,6 @@ A child inherits SQLite's mutexes, and its table of file locks. What a thread of
 held for ever, and the child's own connection would wait for it.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import Counter
 

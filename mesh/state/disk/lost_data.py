@@ -9,8 +9,6 @@ A place is the table and the key of a damaged record. Three kinds of places name
 ``replica/repair/losses.py`` decides which places are listed. Commands and backups only read the list.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from msgspec import Struct, msgpack

@@ -1,7 +1,5 @@
 """Stores records in memory. ``sqlite.py`` stores them on disk behind the same interface."""
 
-from __future__ import annotations
-
 import bisect
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext

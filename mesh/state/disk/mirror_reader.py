@@ -1,7 +1,5 @@
 """Reads the mirror of a running node from any process of its directory, in the calling thread (``mirror_token``)."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

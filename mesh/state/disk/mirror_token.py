@@ -4,8 +4,6 @@ The node clears them before a change of a shared table returns, and sets them ag
 first half is the epoch, which names the mirror's file. The second counts the commits.
 """
 
-from __future__ import annotations
-
 import mmap
 from contextlib import suppress
 from pathlib import Path

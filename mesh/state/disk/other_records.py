@@ -4,8 +4,6 @@ A durable message is marked as handled in this way, so that a crash keeps both t
 neither.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, Protocol
 

@@ -4,8 +4,6 @@ They travel as records in the copy of the database, because release 0.8 refuses 
 releases ignore the records.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from contextlib import closing, suppress

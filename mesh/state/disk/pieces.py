@@ -6,8 +6,6 @@
 The head is written after the pieces. Until then the old value stands.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from gossamer.mesh.base.messages import CHUNK_BYTES_MAX

@@ -6,8 +6,6 @@ it takes no locks, and ignores the log. It may therefore miss a record, or see h
 checksum, and is then looked up again through a short-lived ordinary connection.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 import weakref

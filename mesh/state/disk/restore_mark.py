@@ -4,8 +4,6 @@ The mark is never removed. Data that must not be trusted after a restore is stor
 of the node's own log, the log of a voter, and open records of tasks. Data with any other id has come from the backup.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -13,8 +13,6 @@ emptied for the duration of a commit that needs it (``volume.py``). The last kin
 All of this runs on the disk's thread, except for ``measure``.
 """
 
-from __future__ import annotations
-
 import shutil
 import sqlite3
 from collections.abc import Callable, Iterator

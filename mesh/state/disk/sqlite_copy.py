@@ -1,7 +1,5 @@
 """``to_sqlite()``: writes a snapshot of tables into an ordinary SQLite file, for other tools."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """How a record is stored in SQLite: one row of a table with two columns, and a checksum before its value."""
 
-from __future__ import annotations
-
 import hashlib
 import sqlite3
 from collections.abc import Iterator

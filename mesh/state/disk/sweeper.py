@@ -1,7 +1,5 @@
 """Deletes obsolete database records in the background, a few at a time, so that other commits do not wait."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from gossamer.mesh.state.disk.journal import ENTRY_OVERHEAD_BYTES, Journal

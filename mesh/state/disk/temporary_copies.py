@@ -4,8 +4,6 @@ A backup that is killed leaves its copy behind, with data that may later have to
 identifies the data directory, and a lock, which ends with its process, shows that the folder is still in use.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

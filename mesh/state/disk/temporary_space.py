@@ -4,8 +4,6 @@ SQLite has no limit for these files, and unlinks them at once. So their size is 
 and from what the statement's thread has written. The latter keeps a statement from being blamed for other writers.
 """
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The file system of a data directory: its errors, its free space, and a reserve file for when it is full."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import Callable, Iterator

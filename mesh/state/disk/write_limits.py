@@ -1,7 +1,5 @@
 """Estimates whether a commit will fit on an almost full volume, so that compaction can plan its commits."""
 
-from __future__ import annotations
-
 import sys
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Decides which members may receive a space: all of them, or only those that hold a partial or private space."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from gossamer.mesh.protocol.generations import read_stream

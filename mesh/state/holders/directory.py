@@ -6,8 +6,6 @@ writes it, one of the verbs below, and a subject.
 Any member may delete a key that is out of date. If the key was still needed, its member writes it again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Annotated, Any, NamedTuple

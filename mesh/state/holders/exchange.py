@@ -7,8 +7,6 @@ A partner is another holder with which this node exchanges changes. It answers a
 ``Holds`` messages. Missing frames are then requested with ``Want``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple

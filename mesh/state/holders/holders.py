@@ -5,8 +5,6 @@ is a ``Compare`` message that asks its receiver to become a keeper. In a hand-ov
 have all its data, before it deletes its copy or stops.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress

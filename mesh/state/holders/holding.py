@@ -13,8 +13,6 @@ A holder that is leaving does not answer as a keeper. So one that did can only b
 hand-over includes all that it has confirmed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from itertools import starmap
 from typing import NamedTuple

@@ -6,8 +6,6 @@ since the others may never return. It warns instead.
 It also names the offline writers of a space that only a writer can send.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from gossamer.mesh.state.base.services import Services

@@ -3,8 +3,6 @@
 The present keepers are preferred to a member that has just joined, so that frequent joins do not move large spaces.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 
 from gossamer.mesh.base.placement import choose

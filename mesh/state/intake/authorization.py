@@ -1,7 +1,5 @@
 """Checks write permissions for received frames, fork proofs and snapshots, before they can affect a space."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 
 from gossamer.crdt import CrdtError

@@ -4,8 +4,6 @@ That is the case behind a read-only hub. Anti-entropy keeps asking the hub, and 
 needs no timer of its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 

@@ -11,8 +11,6 @@ Nothing is retried here. Anti-entropy asks again once the source is silent, and 
 transfer. ``mesh/core/frame_parts.py`` answers the requests.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial

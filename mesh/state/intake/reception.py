@@ -1,7 +1,5 @@
 """Routes replication messages from peers to the right replica: frames of changes, log heads and fork proofs."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterable, Mapping
 

@@ -4,8 +4,6 @@ A signature takes about 40 us. A few frames are verified on the event loop. Larg
 parallel because the check releases the GIL. A small frame on an idle node skips the queue, to save a turn of the loop.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 

@@ -9,8 +9,6 @@ once could otherwise not compact after a restart. A member whose backlog grows t
 That leaves the backlogs of the others whole.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from typing import TypeAlias
 

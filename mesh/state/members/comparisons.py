@@ -10,8 +10,6 @@ Cost   one message per space and round. A state is hashed once for each version 
 Source push-pull anti-entropy, Demers et al. 1987, section 1.3.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 

@@ -1,7 +1,5 @@
 """``space.confirm()``: asks other members whether a write is on their disk."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Container, Iterable
 

@@ -1,7 +1,5 @@
 """Handles disk corruption on a running node: updates the stored list of lost data, and starts repairs."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress

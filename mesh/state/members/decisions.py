@@ -11,8 +11,6 @@ A node acts on its own drop only after that is on disk, so that it deletes nothi
 The exception is a full volume, on which the decision cannot be stored before the space is deleted.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterable
 

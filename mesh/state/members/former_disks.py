@@ -1,7 +1,5 @@
 """Remembers members with a disk that have left the quorum, so that a backup does not silently omit their data."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Mapping
 
 from gossamer.mesh.state.base import records

@@ -1,7 +1,5 @@
 """Persists the records with which members with a disk have left (``protocol/departures.py``)."""
 
-from __future__ import annotations
-
 from gossamer.mesh.protocol.record import decode
 from gossamer.mesh.state.base import records
 from gossamer.mesh.state.base.services import Services

@@ -1,7 +1,5 @@
 """Counts majorities. Members with ``keeper=False`` do not vote, unless there are no other members."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Container
 
 from gossamer.transport.identity import NodeId

@@ -1,7 +1,5 @@
 """Persists which members run an older protocol version, since the member table is lost at a restart."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from gossamer.mesh.protocol.record import PROTOCOL_VERSION

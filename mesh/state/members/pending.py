@@ -4,8 +4,6 @@ Members report only on request. So for the spaces that clients use, this request
 when a member connects. A member answers once it has the writes on disk, and an idle node sends nothing.
 """
 
-from __future__ import annotations
-
 from gossamer.mesh.state.base.services import Services
 from gossamer.mesh.state.members.confirm import Confirmations
 from gossamer.mesh.state.replica.model.log import Log

@@ -18,8 +18,6 @@ A leave is remembered for good (``leaves.py``). Incarnations order it against wh
 the runs up to its own, and no later one. An unknown incarnation, as in the reports and data of 0.8, counts as earlier.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable
 from functools import lru_cache
 from itertools import chain, repeat

@@ -14,8 +14,6 @@ that is online but stores nothing new from others, as with a full disk, is stall
 Around a read-only hub, absent members are awaited for longer (``backlogs.py``).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable, Sequence
 
 from gossamer.mesh.base.messages import Durable, DurableAsk, Have

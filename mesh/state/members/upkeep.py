@@ -1,7 +1,5 @@
 """Schedules the background maintenance of spaces: log compaction, closing of logs, and garbage collection."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Mapping
 from typing import Protocol

@@ -4,8 +4,6 @@ A log cannot close itself. A visitor signs that it has left, and another member 
 visitor that is only down stays open, since it may still be writing on the other side of a partition.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

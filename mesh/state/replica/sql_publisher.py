@@ -9,8 +9,6 @@ Two tokens (``mirror_token``) tell other processes what they may do without aski
     readable  it has all commits of SQL connections that have returned, and lacks others only because it is locked
 """
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Remembers the record class or schema of each table in a space, from which SQL gets the table's columns."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 

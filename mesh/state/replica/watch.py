@@ -1,7 +1,5 @@
 """``space.watch()``: events of a space in order, as fast as the reader takes them."""
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Collection, Iterator
 

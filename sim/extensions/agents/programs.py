@@ -1,7 +1,5 @@
 """Lets the simulator list the agents of a node, and detach them from it."""
 
-from __future__ import annotations
-
 from gossamer.mesh.extensions.agents.extension import AgentsExtension
 from gossamer.mesh.node import Node
 

@@ -1,7 +1,5 @@
 """Keeps the simulator from skipping idle time while a consensus lease is waiting to expire."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from gossamer.mesh.extensions.consensus.embedded.machine import KeyValueMachine

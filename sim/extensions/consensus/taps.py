@@ -1,7 +1,5 @@
 """Records lock holders and an app's writes to linearizable keys, for the HTML report."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import partial
 

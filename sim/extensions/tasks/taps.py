@@ -1,7 +1,5 @@
 """Records the steps of durable tasks, for the HTML report."""
 
-from __future__ import annotations
-
 from gossamer.mesh.extensions.tasks.engine import Engine
 from gossamer.mesh.extensions.tasks.journal import entries
 from gossamer.mesh.extensions.tasks.journal.interface import TaskJournal, Write

@@ -1,7 +1,5 @@
 """Any real server as the program of a host."""
 
-from __future__ import annotations
-
 import ctypes
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """The gateway of a supervised server, whose ports come and go, and which opens connections of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Coroutine, Sequence

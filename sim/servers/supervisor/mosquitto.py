@@ -1,7 +1,5 @@
 """The real Mosquitto, a broker for MQTT, as the program of a host."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from gossamer.sim.servers.server import settings_as_text

@@ -3,8 +3,6 @@
 Call everything here inside ``SimLoop.outside``.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import socket

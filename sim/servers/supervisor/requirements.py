@@ -1,7 +1,5 @@
 """What the supervisor needs of the machine, and the advice for a machine that refuses it."""
 
-from __future__ import annotations
-
 import platform
 from pathlib import Path
 

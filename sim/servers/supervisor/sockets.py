@@ -4,8 +4,6 @@ The supervisor passes each such call here, with a copy of the socket. Listeners 
 this run, so the network of the server is whatever this module connects.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import itertools

@@ -1,7 +1,5 @@
 """Records what each machine logs and prints."""
 
-from __future__ import annotations
-
 import logging
 import re
 import sys

@@ -1,7 +1,5 @@
 """Records what each ``Server`` writes to its log."""
 
-from __future__ import annotations
-
 from weakref import WeakKeyDictionary
 
 from gossamer.sim.servers.supervisor.process import Supervisor

@@ -3,8 +3,6 @@
 ``request`` and ``reply`` get each write of their side. They return "" for one that only prepares or logs in.
 """
 
-from __future__ import annotations
-
 import struct
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence

@@ -4,8 +4,6 @@ A tap wraps a method until the world ends. It must not schedule anything, draw a
 at, so that the trace stays the same.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack

@@ -3,8 +3,6 @@
 Data sent over TLS is captured before it is encrypted.
 """
 
-from __future__ import annotations
-
 import errno
 import re
 import ssl

@@ -1,7 +1,5 @@
 """Records an app's writes to spaces and stores, with key and value."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from operator import length_hint
 from typing import Any

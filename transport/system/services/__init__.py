@@ -1,7 +1,5 @@
 """Installs a command as a service of this user, with the service manager of this system."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The interface and the helpers that the service installers for systemd, launchd and Windows share."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

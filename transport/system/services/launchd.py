@@ -3,8 +3,6 @@
 Source  launchd.plist(5) and launchctl(1).
 """
 
-from __future__ import annotations
-
 import plistlib
 from collections.abc import Callable
 from contextlib import suppress

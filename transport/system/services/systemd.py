@@ -3,8 +3,6 @@
 Source  systemd.service(5), systemd.exec(5), systemd.syntax(7) and loginctl(1).
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -3,8 +3,6 @@
 A real service needs an administrator, and a scheduled task takes no environment variables.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Parses the command-line arguments of ``task submit``, ``call`` and ``task answer`` into one value, without I/O."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

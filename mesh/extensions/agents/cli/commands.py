@@ -1,7 +1,5 @@
 """Commands that run agents and call them. Slow imports are deferred, so that help answers at once."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

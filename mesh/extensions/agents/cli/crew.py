@@ -1,7 +1,5 @@
 """Runs a crew: several agents from one TOML file, each in its own process, restarted after a crash."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

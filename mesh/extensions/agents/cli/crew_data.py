@@ -1,7 +1,5 @@
 """Assigns data directories to the processes of a crew (see ``crew``), also after an agent's ``count`` has changed."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """Reads and validates the TOML file of a crew: a group of agent processes that ``gossamer run`` supervises."""
 
-from __future__ import annotations
-
 import tomllib
 from pathlib import Path
 from typing import Annotated, Any, Literal, get_args, get_origin

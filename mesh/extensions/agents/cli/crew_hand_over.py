@@ -1,7 +1,5 @@
 """Scales a crew down (see ``crew``): runs a surplus node until it has handed its data over to the remaining ones."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import logging

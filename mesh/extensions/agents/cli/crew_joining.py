@@ -1,7 +1,5 @@
 """Connects the processes of a crew (see ``crew``) without discovery: each one joins those that already run."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress

@@ -1,7 +1,5 @@
 """The settings that the supervisor in ``crew`` passes to each agent process, in environment variables."""
 
-from __future__ import annotations
-
 import json
 import os
 import tomllib

@@ -1,7 +1,5 @@
 """Parses command-line strings whose JSON schema has a ``format``, such as dates and times."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import date, datetime, time

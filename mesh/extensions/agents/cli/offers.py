@@ -1,7 +1,5 @@
 """Looks up a task or capability name for the command line: its argument schema, or a suggestion if it is unknown."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Literal
 

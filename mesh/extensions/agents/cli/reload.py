@@ -3,8 +3,6 @@
 ``gossamer run --folder`` uses the same ``Supervisor``, with other reasons for a restart.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -1,7 +1,5 @@
 """Runs ``gossamer call --join`` through a ``Client``, which knows which calls it may retry at another member."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from gossamer.mesh.cli.input.own_client import Remote

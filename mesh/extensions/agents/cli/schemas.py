@@ -1,7 +1,5 @@
 """Reads a JSON schema, to give a word of the command line the type that a function expects."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """Warns in ``gossamer admin close`` and ``revoke`` about members whose private keys were copied by a backup."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Restores the data directory of a node that is about to start. All functions block, and raise ``ControlError``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

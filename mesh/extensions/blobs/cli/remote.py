@@ -1,7 +1,5 @@
 """Runs ``gossamer blob --join`` through a ``Client``, which can fail over, and sends the files a member cannot read."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from gossamer.mesh.cli.input.own_client import Remote

@@ -4,8 +4,6 @@ One counter, the revision, orders all changes. It is at least 1. A transaction t
 all its changes have that revision. Keys and values are bytes, and keys sort as bytes do.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator
 from typing import Literal

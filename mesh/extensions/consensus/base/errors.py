@@ -13,8 +13,6 @@ MeshError
 ```
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 

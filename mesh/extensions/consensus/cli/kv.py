@@ -1,7 +1,5 @@
 """``gossamer kv``: linearizable keys. Slow imports are deferred, so that help answers at once."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """``gossamer lock``, ``leader`` and ``locks``. Slow imports are deferred, so that help answers at once."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``gossamer voters``: bootstraps and changes the group that decides about locks, leaders and linearizable keys."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The recent changes of keys, for watches and for reads at an earlier revision."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from operator import attrgetter

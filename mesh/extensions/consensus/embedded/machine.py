@@ -1,7 +1,5 @@
 """The key-value store as a Raft state machine, plus the lease deadlines, which each voter tracks locally."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 

@@ -4,8 +4,6 @@ It is deterministic. The same commands give the same results and the same snapsh
 continued from a snapshot. It knows no time: ``machine.py`` decides when a lease is due.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, insort
 from collections import OrderedDict
 from dataclasses import dataclass

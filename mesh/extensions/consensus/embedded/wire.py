@@ -1,7 +1,5 @@
 """The commands, queries and results of the store, as MessagePack."""
 
-from __future__ import annotations
-
 from typing import Literal, TypeAlias
 
 import msgspec

@@ -1,7 +1,5 @@
 """``EtcdBackend``: the calls of ``Backend`` as requests to etcd."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncGenerator

@@ -1,7 +1,5 @@
 """Sends requests to an etcd cluster, with failover between its members, retries and authentication."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Sends single HTTP requests to one etcd member. Retries and failover are in ``cluster``."""
 
-from __future__ import annotations
-
 import os
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """The password and the certificates for etcd. Their files are read when needed, so they can be replaced at any time."""
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

@@ -5,8 +5,6 @@ In its JSON, bytes are base64, integers are text, and a field with a zero value 
 Source  etcd's rpc.proto, and ``rpctypes/error.go`` for the texts, which etcd's own client compares too.
 """
 
-from __future__ import annotations
-
 from enum import Enum, auto
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The URL of an etcd cluster, for ``consensus`` and for the registry."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from urllib.parse import quote, urlencode
 

@@ -1,7 +1,5 @@
 """A watch on etcd that continues on another member without a gap."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import aclosing

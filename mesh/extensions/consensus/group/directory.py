@@ -3,8 +3,6 @@
 It only helps to find the voters. The group's own log decides which of them count for a quorum.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from hashlib import blake2b
 

@@ -8,8 +8,6 @@
 Each write is atomic and replaces the head. So a missing record is damage, and never an unfinished write.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Events of voters, as ``node.events()`` reports them."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import ClassVar
 

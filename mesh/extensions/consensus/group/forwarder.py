@@ -1,7 +1,5 @@
 """Forwards a member's reads and writes to the Raft leader in batches, and retries them until their timeout."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from itertools import islice

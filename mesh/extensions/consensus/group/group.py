@@ -5,8 +5,6 @@ program ──▶ forwarder ──▶ replica of the leader ──▶ replicas o
             directory              disk
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext, suppress

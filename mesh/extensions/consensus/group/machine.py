@@ -1,7 +1,5 @@
 """The interface of the state machine that a Raft group replicates."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

@@ -5,8 +5,6 @@ a new log. Otherwise it waits until all voters answer. The newest log then conti
 and versions are above those that the backups lack.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Literal

@@ -1,7 +1,5 @@
 """Runs Raft on a voter: its timer, its disk, its messages, and the calls that it serves as the leader."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

@@ -4,8 +4,6 @@ Source: Ongaro 2014, "Consensus: Bridging Theory and Practice", section 6.3. Ses
 time, so that all voters end them at the same entry.
 """
 
-from __future__ import annotations
-
 from msgspec import Struct, msgpack
 
 from gossamer.mesh.extensions.consensus.group.machine import StateMachine

@@ -1,7 +1,5 @@
 """What ``voters.status()`` and ``voters.list()`` return."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Literal
 

@@ -1,7 +1,5 @@
 """``node.voters``: bootstraps, lists and changes the Raft group. Any member may call it, and repeat any call."""
 
-from __future__ import annotations
-
 import asyncio
 import builtins
 from collections.abc import Awaitable, Callable

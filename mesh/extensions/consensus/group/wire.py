@@ -1,7 +1,5 @@
 """What members send to voters, what voters send to each other, and the entries of the log."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, TypeAlias
 
 from msgspec import Meta, Struct

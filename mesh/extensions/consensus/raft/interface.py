@@ -1,7 +1,5 @@
 """The interface between the Raft core and its I/O layer (the shell): settings, stored state, work and errors."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import Enum

@@ -1,7 +1,5 @@
 """The log of one server in memory: its snapshot, entries and configurations, and how much of it is on disk."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Sequence
 from operator import attrgetter

@@ -5,8 +5,6 @@ inputs puts their entries into one write and one message. It calls ``tick`` at `
 monotonic clock.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from operator import attrgetter

@@ -1,7 +1,5 @@
 """What a leader knows of one follower, and what it sends to it next."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from gossamer.mesh.extensions.consensus.raft.interface import Settings

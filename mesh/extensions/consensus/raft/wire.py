@@ -3,8 +3,6 @@
 Any message may be lost, repeated, delayed or overtaken. The shell names the sender, and keeps groups apart.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, TypeAlias
 
 from msgspec import Meta, Struct

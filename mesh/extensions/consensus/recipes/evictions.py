@@ -4,8 +4,6 @@ An eviction changes one key, and a recovery or a choice between groups ends the 
 all holders of a node or client. It only makes them renew early; the renewal decides.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from contextlib import aclosing, suppress

@@ -1,7 +1,5 @@
 """``node.kv``: a linearizable key-value store with conditional writes and transactions, on top of a ``Backend``."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from copy import deepcopy

@@ -4,8 +4,6 @@
 client, so that a stop can end them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Awaitable, Callable, Coroutine

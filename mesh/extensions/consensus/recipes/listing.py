@@ -1,7 +1,5 @@
 """Reads a range of keys page by page, as a consistent snapshot at one revision."""
 
-from __future__ import annotations
-
 from gossamer.mesh.extensions.consensus.base.backend import PAGE_ENTRIES_MAX, Backend, Page, Range, StoredKey
 from gossamer.mesh.extensions.consensus.base.errors import Compacted
 

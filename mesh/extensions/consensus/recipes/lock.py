@@ -1,8 +1,6 @@
 """Locks and leaders. Each caller puts a key with a lease, and the oldest key holds the lock, as in etcd's and
 ZooKeeper's recipes. A caller watches only the key before its own, so a release wakes one of them."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncGenerator, Awaitable, Callable

@@ -5,8 +5,6 @@ release it nor write with it. If the key has expired, the history shows whether 
 If none has, the old token is still above all earlier ones and below all later ones, so the hold continues too.
 """
 
-from __future__ import annotations
-
 from contextlib import aclosing, suppress
 
 from gossamer.mesh.extensions.consensus.base.backend import (

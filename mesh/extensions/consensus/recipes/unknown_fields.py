@@ -4,8 +4,6 @@ Each object of the old value is noted with its unknown fields. They go to the sa
 is now, or else to the object of the same class that has taken its place.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Encodes the names, keys and values of locks and key-value stores for a ``Backend``."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from gossamer.crdt.typed.conversion import Mismatch

@@ -1,7 +1,5 @@
 """``kv.watch``: delivers each change of a range of keys once and in order, through a bounded buffer."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from contextlib import aclosing

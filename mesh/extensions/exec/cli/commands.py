@@ -1,7 +1,5 @@
 """The commands ``gossamer exec`` and ``gossamer each``."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import sys

@@ -1,7 +1,5 @@
 """Turns the bytes that a command prints into lines of text."""
 
-from __future__ import annotations
-
 import codecs
 import io
 

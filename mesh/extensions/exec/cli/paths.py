@@ -1,7 +1,5 @@
 """Checks the files that the user has named, and decides what they are called on the machines."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from pathlib import Path, PurePath

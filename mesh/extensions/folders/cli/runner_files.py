@@ -1,7 +1,5 @@
 """The messages and files that the supervisor of ``gossamer run --folder`` shares with its child process, the node."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """The child process of ``gossamer run --folder``: a node that runs one version of the code, and fetches the next."""
 
-from __future__ import annotations
-
 import asyncio
 import traceback
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ Each version gets a new process, so nothing of the old code remains, also in pro
 need be without agents, since only a node can receive the push that repairs a failure.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import sys

@@ -1,7 +1,5 @@
 """``gossamer trace``: one trace as a tree, or a list of the latest ones."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime
 from pathlib import Path

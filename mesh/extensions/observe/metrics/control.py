@@ -1,7 +1,5 @@
 """The requests with which commands and the live page read metrics from a node."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from contextlib import suppress

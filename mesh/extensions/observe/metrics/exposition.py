@@ -1,7 +1,5 @@
 """Writes the metrics of a node in the text format of Prometheus. Only this module imports ``prometheus_client``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from itertools import accumulate
 

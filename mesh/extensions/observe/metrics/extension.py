@@ -1,7 +1,5 @@
 """The extension that exports the metrics of a node, keeps their last hour, and reports both to other members."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from gossamer.mesh.base.version import own_version

@@ -1,7 +1,5 @@
 """Keeps one hour of time series for a few metrics of this node, for the charts of the live page."""
 
-from __future__ import annotations
-
 from array import array
 from math import isnan, nan
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Samples the metrics that the charts of the live page show."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from gossamer.mesh.core.metrics import Metrics

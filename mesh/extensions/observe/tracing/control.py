@@ -1,7 +1,5 @@
 """The control requests about traces. They ask all members for their spans, and extensions for stored ones."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import suppress

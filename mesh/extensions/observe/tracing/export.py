@@ -1,7 +1,5 @@
 """Exports the spans of a node to OpenTelemetry, with the same ids."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import Token

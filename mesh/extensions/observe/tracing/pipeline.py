@@ -4,8 +4,6 @@ The SDK sends from a thread and a bounded queue, so calls never wait. Its shutdo
 down, so that runs on a thread too.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

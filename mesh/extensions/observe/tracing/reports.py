@@ -1,7 +1,5 @@
 """Selects the stored spans with which a member responds to a trace query."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from heapq import nlargest
 from itertools import islice

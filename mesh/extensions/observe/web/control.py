@@ -1,7 +1,5 @@
 """The control requests that only the live page and ``gossamer web`` use."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 from dataclasses import asdict

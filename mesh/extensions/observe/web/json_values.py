@@ -5,8 +5,6 @@ integers, so the page receives one as ``{"$int": DIGITS}``. It also sorts keys a
 values of programs as finished text.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import math

@@ -1,7 +1,5 @@
 """Tracks whether the node in the web server's own process is starting, running or stopping."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path

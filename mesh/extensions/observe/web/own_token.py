@@ -1,7 +1,5 @@
 """The token that a node makes for its live page. Its holder has the rights of the node, as on the control socket."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from pathlib import Path

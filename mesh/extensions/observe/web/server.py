@@ -1,7 +1,5 @@
 """The HTTP server of the live page. It has no timer and no task of its own, so it costs nothing between requests."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager

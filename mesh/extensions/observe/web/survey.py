@@ -1,7 +1,5 @@
 """Polls the members for their links and their replication lag, while the live page is open."""
 
-from __future__ import annotations
-
 import asyncio
 from itertools import islice
 from math import inf

@@ -1,7 +1,5 @@
 """The requests behind the live page's Tables view. Cells are sent as formatted text, so JavaScript changes no value."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing, suppress

@@ -1,7 +1,5 @@
 """Merges the members' reports of their links into one graph of the mesh, for the live page. This does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Annotated, Any
 

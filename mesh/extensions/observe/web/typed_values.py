@@ -4,8 +4,6 @@ JavaScript would change numbers, so typed JSON arrives as ``{"$json": TEXT}``. T
 ``{"$form": VALUE, "$schema": TEXT}``, and is read by that schema. Bytes are ``{"$bytes": BASE64}``.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import math

@@ -1,7 +1,5 @@
 """A task handle that shows only a committed end, for callers that cannot retract one, such as gateways."""
 
-from __future__ import annotations
-
 from gossamer.mesh.extensions.tasks.api.handle import TaskHandle
 
 

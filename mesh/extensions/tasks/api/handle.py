@@ -1,7 +1,5 @@
 """``TaskHandle``: follow, answer, pause or cancel a task from any node."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 import weakref

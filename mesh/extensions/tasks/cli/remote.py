@@ -1,7 +1,5 @@
 """Runs ``gossamer task --join`` as a client. If a member fails, changes still apply once, and events continue."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from functools import partial

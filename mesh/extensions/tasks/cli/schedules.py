@@ -1,7 +1,5 @@
 """``gossamer schedules``. Slow imports are deferred, so that help answers at once."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from gossamer.mesh.cli.input.options import client_of, command, node_options

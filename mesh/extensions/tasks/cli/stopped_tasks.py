@@ -1,7 +1,5 @@
 """Reads the tasks in the data directory of a stopped node, of any release, without changing that directory."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

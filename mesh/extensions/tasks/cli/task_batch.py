@@ -1,7 +1,5 @@
 """Gives one command to many tasks: those with the given ids, or all that match the filters."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """``gossamer task check``: replays the open tasks of a mesh against code that is not deployed yet."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Container, Sequence

@@ -1,7 +1,5 @@
 """Prints a task for ``gossamer task show``: its fields, timeline and children, and the commands that it waits for."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """``gossamer task list``: reads its filters, applies them, and prints the table."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass

@@ -1,7 +1,5 @@
 """Shows a watched task: one line per event and, on a terminal, a progress bar below them."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``gossamer top``: nodes, agents and tasks of the mesh, live."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Decodes a task's arguments and records their defaults, so that a replay gets the same values after a deploy."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any, NamedTuple
 

@@ -3,8 +3,6 @@
 None of these parts waits, or interrupts the function. ``attempt`` does both.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A cancel, a timeout or a failing sibling ends the block, but neither a thread no
 not be free before they have ended. The function does not wait for that, as it does not before its undos.
 """
 
-from __future__ import annotations
-
 from gossamer.mesh.extensions.tasks.execution.ownership import ONCE_S, Ownership
 from gossamer.mesh.extensions.tasks.execution.replay import Operation, with_callers
 

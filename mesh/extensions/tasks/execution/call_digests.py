@@ -1,7 +1,5 @@
 """Computes the digests by which a replay compares the arguments of a ``once``, a question or a child."""
 
-from __future__ import annotations
-
 import inspect
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence

@@ -11,8 +11,6 @@ A call may never come again: the code has changed, or an error did not recur. It
 a timer that is not on record. So a wait lasts while the function has a timer.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The handle that ``ctx.submit`` returns for a child task, which behaves the same in each replay of the parent."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial

@@ -9,8 +9,6 @@ to finish. So a second attempt is interrupted earlier: before that error, or in 
 the same call, it continues from there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from gossamer.mesh.extensions.tasks.execution.position import ReplayPosition

@@ -1,7 +1,5 @@
 """The context of a task's function: recorded steps, questions, timers, progress."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterable

@@ -4,8 +4,6 @@ The function gets the recorded outcomes from a real ``RunningAttempt``, and each
 work. If a recorded ``once``, question or child lies behind a new step, it continues as if that step had run.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections import Counter

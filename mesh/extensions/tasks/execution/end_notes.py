@@ -1,7 +1,5 @@
 """Describes what the end of an attempt has left undone or uncertain, so that a person can check it."""
 
-from __future__ import annotations
-
 from gossamer.mesh.extensions.tasks.execution.attempt import RunningAttempt
 from gossamer.mesh.extensions.tasks.execution.cleanup import CLEANUP_S
 from gossamer.mesh.extensions.tasks.execution.cleanup_replay import CATCH_UP_S

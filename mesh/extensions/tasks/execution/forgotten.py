@@ -1,7 +1,5 @@
 """Finds the calls of the context that an async function has made without ``await``."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Coroutine, Generator

@@ -4,8 +4,6 @@ A function that continues from a checkpoint rightly calls the steps before its l
 nothing. A call is taken for a second use if the function has read ``ctx.restored``, and passes other arguments.
 """
 
-from __future__ import annotations
-
 from typing import Any
 from zlib import crc32
 

@@ -1,7 +1,5 @@
 """Gives each operation the name by which a replay finds its outcome, also if the function has given it none."""
 
-from __future__ import annotations
-
 import dis
 from bisect import bisect_left
 from collections import defaultdict, deque

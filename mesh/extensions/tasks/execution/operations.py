@@ -1,7 +1,5 @@
 """Implements ``ctx.ask``, ``sleep``, ``now``, ``uuid`` and ``checkpoint``: what each records, and how it replays."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

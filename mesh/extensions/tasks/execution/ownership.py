@@ -1,7 +1,5 @@
 """The resources of a node that runs a task: its journal, a concurrency slot, and work that outlives its call."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from random import Random

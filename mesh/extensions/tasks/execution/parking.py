@@ -4,8 +4,6 @@ A parked task stays in the memory of its owner. If that node stops, no other one
 is written, such as an answer, or its next deadline is near. So nothing else may be able to wake its function.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 from gossamer.mesh.extensions.tasks.execution.attempt import RunningAttempt

@@ -5,8 +5,6 @@ stopped at an added step, it would not enter the ``try`` blocks around the wait,
 fast-forwards to the wait: it runs such steps and skips sleeps, but begins no ``once``, child or other wait.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from math import inf
 from typing import Literal, TypeAlias

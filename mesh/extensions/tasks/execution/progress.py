@@ -1,7 +1,5 @@
 """Collects progress and partial results of a task, so that its journal stays short."""
 
-from __future__ import annotations
-
 import asyncio
 
 from msgspec import Raw

@@ -4,8 +4,6 @@ As with a thread, the owner waits for that work: see ``core/handler_ends.py``. F
 node, so that the next owner and the undos wait for it if this owner cannot.
 """
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from collections.abc import AsyncIterator

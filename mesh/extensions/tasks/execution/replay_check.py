@@ -13,8 +13,6 @@ Only the first case depends on the code. After a difference the replay continues
 replays are enough for any number of calls.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec.structs import replace

@@ -4,8 +4,6 @@ The last entry of a run is ``Ended``, or ``Released`` if another owner is to con
 taken over writes neither, nor does one whose node stops while the task is parked.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections.abc import Awaitable, Sequence

@@ -1,7 +1,5 @@
 """Reports the running steps for ``task show``. Only the owner knows them, since a step's start is not journaled."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Iterator
 from itertools import islice

@@ -7,8 +7,6 @@ it stays on the program's loop, whose public methods are wrapped. A wrapper pass
 context of the callback has an observer. That works alike on asyncio's loop, uvloop and the simulator.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from bisect import bisect_left, insort

@@ -1,7 +1,5 @@
 """``ctx.receive``: takes the next signal from the inbox of a task, or replays that."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import partial
 from typing import Any

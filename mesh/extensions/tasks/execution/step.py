@@ -1,7 +1,5 @@
 """``ctx.step`` and ``ctx.once``: tries a function and records its outcome, or replays that."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import weakref

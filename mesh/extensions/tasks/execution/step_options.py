@@ -1,7 +1,5 @@
 """``StepOptions``: how often a step is tried, and for how long."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from dataclasses import dataclass
 from datetime import timedelta

@@ -4,8 +4,6 @@ The process is a new interpreter, since a fork would inherit the locks of the no
 connections. cloudpickle sends the functions of a script by value, so the script does not run a second time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import io
 import pickle

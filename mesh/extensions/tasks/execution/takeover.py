@@ -4,8 +4,6 @@ The new node waits before it records its start. So the former owner is not fence
 not count against the task.
 """
 
-from __future__ import annotations
-
 from gossamer.mesh.core.extension import Context
 from gossamer.mesh.extensions.tasks.execution.ownership import Ownership
 from gossamer.mesh.extensions.tasks.journal.status import Status

@@ -1,7 +1,5 @@
 """Enforces the two time limits of an attempt: ``timeout`` for the total, and ``stalled`` for time without progress."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable
 from math import inf

@@ -1,7 +1,5 @@
 """The traceback of a failed step or attempt, as it is stored with the task."""
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Iterable
 from types import FrameType

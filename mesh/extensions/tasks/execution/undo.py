@@ -1,7 +1,5 @@
 """Records an undo for ``ctx.undo``. ``compensation`` runs it, if the task then fails or is canceled."""
 
-from __future__ import annotations
-
 from msgspec import Raw
 
 from gossamer.mesh.base.loggers import escaping_logger

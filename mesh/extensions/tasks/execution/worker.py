@@ -1,7 +1,5 @@
 """Runs the tasks that this node has accepted, as many as its agents have slots for."""
 
-from __future__ import annotations
-
 import asyncio
 import operator
 from contextlib import suppress

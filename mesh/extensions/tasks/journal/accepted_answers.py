@@ -1,7 +1,5 @@
 """Describes in words which answers a question accepts, from the JSON schema of its type."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Builds the advice in the error of a failed or canceled task: what may be half done, and how to continue."""
 
-from __future__ import annotations
-
 from gossamer.mesh.extensions.tasks.journal.entries import UndoEnded
 from gossamer.mesh.extensions.tasks.journal.operation_names import shown_names
 from gossamer.mesh.extensions.tasks.journal.refusals import reversed_by

@@ -1,7 +1,5 @@
 """What the journal of a task records about the arguments of each ``once``, question and child."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import TypeAlias
 

@@ -4,8 +4,6 @@ Those questions are copies, which only the owner writes. An answer goes to the j
 one answer counts, at whichever level of the tree it is given.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from dataclasses import dataclass, field
 

@@ -14,8 +14,6 @@ An *attempt* is one run of the task's function, and a *try* is one run of a step
 that reopens a failed task.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from functools import reduce
 from operator import or_

@@ -7,8 +7,6 @@ Libraries such as httpx name their errors after their package, which has no ``cl
 an installed package is imported unread. It would also run for any error that is defined below it.
 """
 
-from __future__ import annotations
-
 import dis
 import site
 import sys

@@ -1,7 +1,5 @@
 """Errors of tasks: for the functions that run as tasks, and for programs that wait for one."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from gossamer.crdt.core.root_errors import MayHaveHappened, TryAgain, UsageError

@@ -5,8 +5,6 @@ So the values of steps among them can only come under the last number, which a w
 number as a key. The tries of the old history are voided in any case.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import NamedTuple

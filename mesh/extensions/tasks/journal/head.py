@@ -1,7 +1,5 @@
 """The states of a task, and its head: the summary that keepers store beside the journal for lists and scheduling."""
 
-from __future__ import annotations
-
 from typing import Literal, TypeAlias
 
 import msgspec

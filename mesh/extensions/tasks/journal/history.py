@@ -1,7 +1,5 @@
 """Follows the journal of one task from any node, and keeps its status."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Protocol
 

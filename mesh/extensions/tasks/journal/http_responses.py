@@ -1,7 +1,5 @@
 """Records the status, the headers and the body of an HTTP response in an error, since handlers decide by them."""
 
-from __future__ import annotations
-
 import sys
 import zlib
 from typing import Any

@@ -1,7 +1,5 @@
 """The signals of a task. Each one is queued, or is the outcome of exactly one call of ``ctx.receive``."""
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Container, Iterator
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The interfaces between a task and the record that holds its journal."""
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The references that entries hold in place of large values."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """The locks that a task has held, by its journal. ``execution/leases`` has the rules of their replay."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Literal, TypeAlias
 

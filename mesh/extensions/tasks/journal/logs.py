@@ -1,7 +1,5 @@
 """Writes the log lines and audit events of tasks. The audit log has no arguments, answers, results or errors."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 from gossamer.mesh.base.loggers import escaping_logger

@@ -1,7 +1,5 @@
 """The names under which a journal records operations, and how messages show them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 NAMES_SHOWN = 5  # operations that a message lists

@@ -4,8 +4,6 @@ Each reader computes the status for itself, so these rules depend on nothing but
 operations that are open, so there is no illegal sequence of entries: one that does not apply has no effect.
 """
 
-from __future__ import annotations
-
 from typing import TypeAlias
 
 from msgspec.structs import replace

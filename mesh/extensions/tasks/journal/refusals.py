@@ -3,8 +3,6 @@
 The caller of a command and every reader of the journal use these rules, so all of them reach the same verdict.
 """
 
-from __future__ import annotations
-
 from itertools import dropwhile
 
 from gossamer.crdt.core.root_errors import UsageError

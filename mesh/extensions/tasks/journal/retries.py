@@ -1,7 +1,5 @@
 """Implements task retries: clears recorded outcomes, so that their operations run again. ``reducer`` decides when."""
 
-from __future__ import annotations
-
 from msgspec.structs import replace
 
 from gossamer.mesh.extensions.tasks.journal import rewind

@@ -4,8 +4,6 @@ The ids of a task's span follow from its first entry. So each owner puts its ste
 that ends the task exports that span, whichever nodes have died before.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext

@@ -3,8 +3,6 @@
 None of them knows another. The rules that concern several are in ``reducer``.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import NamedTuple
 

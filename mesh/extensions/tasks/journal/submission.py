@@ -1,7 +1,5 @@
 """Checks and encodes what ``submit`` was given. This needs no node, and does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import datetime, timedelta
 from typing import Any

@@ -1,7 +1,5 @@
 """The timeline of a task: what it did, when, where and for how long, computed from entries of its journal."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Literal, TypeAlias

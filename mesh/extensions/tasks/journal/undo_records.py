@@ -1,7 +1,5 @@
 """What the journal of a task records about its undos: the compensating tasks of a saga (Garcia-Molina, Salem 1987)."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from gossamer.mesh.extensions.tasks.journal.entries import Reached, UndoEnded, UndoRecorded

@@ -3,8 +3,6 @@
 ``crdt.typed`` has the rules. This adds what a replay needs: the same defaults and the same type in each run.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import inspect

@@ -5,8 +5,6 @@ full sends ``FREE`` later, to the coordinator whose task is first in line. ``HEL
 ``RUNNING`` asks an owner what one task is doing.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, NamedTuple, TypeAlias
 
 import msgspec

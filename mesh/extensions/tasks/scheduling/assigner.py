@@ -4,8 +4,6 @@ Nothing here is remembered that cannot be found out again: the next coordinator 
 owner whether it still runs the task, and continues. An agent without a free slot refuses, and reports when it has one.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Callable, Coroutine, Iterable

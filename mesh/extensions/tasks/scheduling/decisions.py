@@ -1,7 +1,5 @@
 """Decides what the coordinator of a task does next: find a node for it, wait, or end it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Literal, TypeAlias
 

@@ -1,7 +1,5 @@
 """Ends a task that no node runs, such as one that has expired or was canceled in the queue."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from typing import Any

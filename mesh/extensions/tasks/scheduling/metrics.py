@@ -1,7 +1,5 @@
 """The counters and histograms of tasks. Their labels are the names that this node's program has given."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from gossamer.mesh.core.metrics import Histogram, Labels, Metrics, Series

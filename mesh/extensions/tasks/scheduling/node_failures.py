@@ -1,7 +1,5 @@
 """Circuit breakers that keep tasks away from a node on which they fail, as long as another node can run them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from gossamer.mesh.extensions.agents.breakers import FAILURES_MIN, Breakers

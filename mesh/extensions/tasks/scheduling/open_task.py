@@ -1,7 +1,5 @@
 """The scheduling state that a coordinator keeps in memory for one task whose record is not sealed yet."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Estimates how many tasks wait for an agent, or for their start time, in the whole mesh."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 

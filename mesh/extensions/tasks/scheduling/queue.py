@@ -1,7 +1,5 @@
 """The queue of tasks that wait for a node, by priority, and the agents that may take them."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from heapq import heapify, heappop, heappush

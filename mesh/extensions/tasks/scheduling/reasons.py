@@ -1,7 +1,5 @@
 """Computes the state that users see of a task, and the reason why it waits, from its status and the membership."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
 from functools import cache

@@ -4,8 +4,6 @@ A time at which the node has no quorum counts as missed. The latest missed run i
 has not ended, that one waits, and a run that is on time is skipped.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from typing import Any, Protocol

@@ -1,7 +1,5 @@
 """The progress of a schedule, in a space that all members hold."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from gossamer.mesh.base.errors import MeshError, StorageFault

@@ -1,7 +1,5 @@
 """Limits how many tasks an agent runs at once on this node, together with its calls."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from math import inf

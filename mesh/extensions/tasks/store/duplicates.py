@@ -3,8 +3,6 @@
 Duplicates arise when both sides of a partition import the task, or accept its idempotency key.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import NamedTuple
 

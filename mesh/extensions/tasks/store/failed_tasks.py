@@ -1,7 +1,5 @@
 """Bounds the failed tasks on a node. They can be retried, so their records are open and their headers in memory."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

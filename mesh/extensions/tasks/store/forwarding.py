@@ -3,8 +3,6 @@
 The reader needs a grant for the task. Submissions and commands have ids, so they can be retried at another writer.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any

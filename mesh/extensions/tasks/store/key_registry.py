@@ -4,8 +4,6 @@ Two creators of one id cannot both win a majority of the same keepers. So a regi
 the id is created. It has no owner: if its submitter dies, the next one creates the task on the same keepers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 

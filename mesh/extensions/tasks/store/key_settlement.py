@@ -5,8 +5,6 @@ rival: no other record with its key. Of two rivals one is dropped first, by an e
 written only while the record is unsettled, so no record is both settled and dropped.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress

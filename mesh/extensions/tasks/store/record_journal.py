@@ -5,8 +5,6 @@ writer that is refused claims the record again, reads what was added, and repeat
 only if another node has started or ended the task.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import suppress
 from random import Random

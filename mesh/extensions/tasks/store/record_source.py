@@ -1,7 +1,5 @@
 """Reads the journal of a task from its record, on any node."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

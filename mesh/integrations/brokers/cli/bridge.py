@@ -1,7 +1,5 @@
 """``gossamer bridge``: runs a node that forwards messages between a broker and the mesh, in one direction."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -1,7 +1,5 @@
 """``gossamer routes``: lists the broker routes of all members, and dismisses stopped ones."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

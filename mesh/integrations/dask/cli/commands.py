@@ -1,7 +1,5 @@
 """The command ``gossamer dask``."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The interface of backends, and the types of their arguments and results."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace

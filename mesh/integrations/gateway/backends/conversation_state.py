@@ -1,7 +1,5 @@
 """The saved state of a conversation with imported A2A agents, with which any importing node can continue it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Turns the HTTP error responses of imported MCP and A2A servers into error messages without secrets."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from gossamer.mesh.integrations.gateway.http.outbound import explain_status

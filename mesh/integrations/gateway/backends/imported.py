@@ -1,7 +1,5 @@
 """A proxy agent for an external MCP or A2A server. It stays connected, and offers the server's current tools."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from abc import ABC, abstractmethod

@@ -1,7 +1,5 @@
 """The backend for agents that are functions of this process: for tests, and for programs without a mesh."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from typing import Any

@@ -4,8 +4,6 @@ Void parts are named by their positions in the stream. A2A has no tries, and a l
 parts of streams that never repeat.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """A conversation with one agent, over any backend."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 from dataclasses import replace

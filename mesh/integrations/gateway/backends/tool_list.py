@@ -1,7 +1,5 @@
 """Shortens the tool list of an external MCP or A2A server until it fits the size limits of the agent directory."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any

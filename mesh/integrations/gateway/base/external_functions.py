@@ -1,7 +1,5 @@
 """Wraps the tools of external servers, which JSON schemas describe, as capabilities of an agent."""
 
-from __future__ import annotations
-
 import hashlib
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping

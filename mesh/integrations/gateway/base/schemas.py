@@ -3,8 +3,6 @@
 A schema may come from a stored task or from an imported server, so nothing here relies on how it was written.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

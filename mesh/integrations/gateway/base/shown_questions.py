@@ -4,8 +4,6 @@ An A2A answer does not say which question it is for. So gateways note with the t
 its caller, and an answer counts only for one of these. The first question needs no note, since none came before it.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from hashlib import blake2b
 

@@ -1,7 +1,5 @@
 """Ends the open requests of a gateway that stops, so that each still gets a response with the reason."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

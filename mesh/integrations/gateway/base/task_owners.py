@@ -1,7 +1,5 @@
 """Access control for tasks at gateways: records which external caller owns a task, and decides who may see it."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

@@ -5,8 +5,6 @@ newer, and a language model has guessed: without its misspelled ``dry_run``, a f
 The check reads the schema, so that it precedes the submission of a task, and holds for providers of any version.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -3,8 +3,6 @@
 Values arrive from the mesh as plain values, in which a ``Part`` is a dict. ``with_parts`` gives it its type again.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Mapping, Sequence

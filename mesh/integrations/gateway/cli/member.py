@@ -1,7 +1,5 @@
 """``gossamer gateway``: a member that only answers A2A and MCP clients, beside a running node."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

@@ -1,7 +1,5 @@
 """How outgoing HTTP connects: with the machine's proxy and certificates, and to the first address that answers."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import os

@@ -1,7 +1,5 @@
 """The base class of the A2A and MCP gateways: a listening address with its TLS, access rules and ASGI application."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack

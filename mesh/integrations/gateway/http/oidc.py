@@ -1,7 +1,5 @@
 """Identifies callers by tokens of an OpenID Connect provider."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

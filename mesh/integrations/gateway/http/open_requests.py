@@ -1,7 +1,5 @@
 """The gauge of the requests that the gateways of a node have not answered yet."""
 
-from __future__ import annotations
-
 from gossamer.mesh.core.extension import Context, Extension
 from gossamer.mesh.core.metrics import EMPTY, Fill
 from gossamer.mesh.extensions.http.admission import Admission

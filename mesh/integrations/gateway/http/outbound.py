@@ -4,8 +4,6 @@ A name is resolved once, all of its addresses are checked, and only those are di
 A proxy resolves the name again, so only imports use one, and push targets never do.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable, Iterable

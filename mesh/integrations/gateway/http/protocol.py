@@ -4,8 +4,6 @@ The parser is h11, even if httptools is installed. With httptools, uvicorn drops
 upgrade, and Java's ``HttpClient`` offers HTTP/2 in every request to an ``http://`` URL.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Fetches and caches the signing keys (JWKS) of an OpenID Connect provider, and limits how long they are trusted."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import math

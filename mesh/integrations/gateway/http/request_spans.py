@@ -1,7 +1,5 @@
 """Creates a tracing span for each gateway request. It continues the trace in the client's W3C headers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, MutableMapping
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any

@@ -1,7 +1,5 @@
 """Reads and writes how long a server with a rate limit wants its client to wait."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from gossamer.mesh.base.retry_hints import rate_limit_s

@@ -1,7 +1,5 @@
 """An HTTP server on the event loop of the node. Signals and logging stay with the program."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

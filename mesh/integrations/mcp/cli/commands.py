@@ -1,7 +1,5 @@
 """``gossamer mcp``. Slow imports are deferred, so that help answers at once."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 

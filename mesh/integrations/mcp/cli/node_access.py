@@ -1,7 +1,5 @@
 """Calls agents through the control socket of a running node, for gateways in another process."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import aclosing
 from copy import copy

@@ -1,7 +1,5 @@
 """Checks the options of ``--yjs`` before the node starts, and opens its server afterwards."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The WebSocket server of ``--yjs``. It serves Yjs rooms with the same access checks as the live page."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager, suppress

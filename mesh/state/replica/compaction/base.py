@@ -9,8 +9,6 @@ blocks (``deltas.py``), and deletes what they replace. That base takes effect at
 the commit succeeds.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import sys

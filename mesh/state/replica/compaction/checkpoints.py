@@ -7,8 +7,6 @@ what was written since the last one, and the document keeps in memory only that.
 The unpaged part, which is the document without its large maps, is encoded whole for each compaction.
 """
 
-from __future__ import annotations
-
 from gossamer.crdt.engine.paging import Checkpoint, has_large_maps
 from gossamer.mesh.state.replica.model.actions import Deciding, Seal
 from gossamer.mesh.state.replica.model.log import Log

@@ -5,8 +5,6 @@ lacks a compacted frame needs the whole snapshot, and a compacted frame cannot b
 forked.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Callable, Iterator, Mapping

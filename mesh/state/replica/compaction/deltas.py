@@ -9,8 +9,6 @@ Those deltas are expanded first that free the most for what they write. So the f
 Source  the greedy cleaner of a log-structured file system, Rosenblum and Ousterhout 1992, section 3.4.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple

@@ -8,8 +8,6 @@ it also lacks the operation that closes it. It asks for that operation, and rece
 Each member prunes independently. If a later frame of a pruned log arrives, ``SpaceState.log`` continues the log.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from itertools import islice
 

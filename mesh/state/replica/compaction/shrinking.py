@@ -6,8 +6,6 @@ than it frees, it replaces the old base and all frames in one commit, including 
 (``base.py``). If the stored frames have too much new data for one commit, they are first compacted in parts.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from gossamer.mesh.state.replica.compaction import base, checkpoints, compactor

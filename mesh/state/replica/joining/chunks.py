@@ -6,8 +6,6 @@ share most of their chunks, and a join can continue with either. Any other bound
 Source  content-defined chunking, Muthitacharoen et al. 2001 (LBFS).
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 

@@ -8,8 +8,6 @@ Only one large snapshot is joined at a time. Of those that arrive meanwhile only
 fetches the others again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Frees the blocks downloaded for a peer's snapshot (``StoredBlocks.keep``), once it is merged or abandoned."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 

@@ -4,8 +4,6 @@ That takes seconds for a large space, so it runs on a thread. The new document t
 were applied meanwhile, and replaces the live one. Both ``joining.py`` and ``rebuilding.py`` need this.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial

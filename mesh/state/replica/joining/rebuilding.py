@@ -7,8 +7,6 @@ Local writes continue if another node's log was truncated, since all nodes treat
 They are refused if an own log was truncated, because they would depend on operations that no node has.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from contextlib import suppress
 

@@ -10,8 +10,6 @@ reachable peer reports another history that it has not proven yet.
 Writes to an unchecked log may belong to a second history.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

@@ -9,8 +9,6 @@ member can therefore see how much is repeated, and nothing else records that. A 
 on another disk, or when a member brings more of the branch, and still counts each write once.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import NamedTuple

@@ -5,8 +5,6 @@ two histories. That is exact where the repair of a fork is not: others may have 
 A cloned disk keeps the identity of its files, and is noticed only by its log (``backup.py``).
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

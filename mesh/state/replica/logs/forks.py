@@ -5,8 +5,6 @@ Neither history can be preferred, so every node drops both from the fork on, and
 small and does not depend on frames that may be compacted.
 """
 
-from __future__ import annotations
-
 from gossamer.mesh.base.messages import Want
 from gossamer.mesh.protocol.effects import Forked
 from gossamer.mesh.protocol.facts import LogForked, LogRenewed

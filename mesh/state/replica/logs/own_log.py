@@ -4,8 +4,6 @@ A log that has lost operations is never continued. A peer may have them, and oth
 numbers would be a fork.
 """
 
-from __future__ import annotations
-
 from gossamer.mesh.protocol.facts import LogRenewed, StateLost
 from gossamer.mesh.state.base import records
 from gossamer.mesh.state.replica.model.actions import (

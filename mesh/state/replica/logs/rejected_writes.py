@@ -7,8 +7,6 @@ Writes behind a damaged record are listed too, since they cannot be applied unle
 stay on disk until the program clears them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any

@@ -8,8 +8,6 @@ One commit removes the old frames and stores the new ones, which are sent only a
 wherever the node crashes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 

@@ -8,8 +8,6 @@ If that member returns after all, it continues in a new log. Its writes beyond t
 its program (``rejected_writes.py``), and the members that refuse them report that too.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Container, Sequence
 

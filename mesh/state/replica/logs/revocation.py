@@ -7,8 +7,6 @@ Compacted operations cannot be removed. But a compaction needs the report of eve
 of a partition (``reports.py``), and the node that signed the revocation has nothing beyond that end.
 """
 
-from __future__ import annotations
-
 from gossamer.crdt.core.causal import Op
 from gossamer.mesh.protocol.effects import Held
 from gossamer.mesh.state.base import records

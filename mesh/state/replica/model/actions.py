@@ -5,8 +5,6 @@ These functions are generators. Each action is performed before its generator co
 waiting generator is never resumed if its space is closed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator, Hashable, Iterable, Sequence
 from typing import Any, NamedTuple
 

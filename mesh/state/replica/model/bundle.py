@@ -1,7 +1,5 @@
 """Holds storage blocks outside the database, in one buffer that spills to a file if they are too large for memory."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from gossamer.transport.spool import Bytes, Spool

@@ -4,8 +4,6 @@ An honest origin signs each sequence once, each frame after the one before it. S
 other when both cover a sequence, or when the later one begins where the other ends and names another predecessor.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple, Protocol
 

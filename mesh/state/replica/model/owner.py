@@ -1,7 +1,5 @@
 """The interface through which a replica calls its owner, ``Spaces``, without importing the rest of the package."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass
 

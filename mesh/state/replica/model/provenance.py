@@ -11,8 +11,6 @@ that
   The table ``compacted`` has a prefix of the hash of each such frame. A peer that ends elsewhere has another history.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from msgspec import Struct

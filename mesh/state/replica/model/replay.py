@@ -1,7 +1,5 @@
 """Decodes the changes in frames, and applies them in causal order."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain
 from operator import le

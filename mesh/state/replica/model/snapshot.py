@@ -15,8 +15,6 @@ the unpaged part. The signature covers the blocks through their digests. They ar
 If damage has left holes in these maps (``crdt.engine.holes``), the state begins with their length and the holes.
 """
 
-from __future__ import annotations
-
 import hashlib
 import zlib
 from collections import ChainMap

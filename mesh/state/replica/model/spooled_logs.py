@@ -1,7 +1,5 @@
 """Buffers log frames for a replay, in a file if they are too large for memory. They are read one at a time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from gossamer.transport.frame import SignedFrame, parse

@@ -11,8 +11,6 @@ A join stores blocks as they arrive, long before a base names them. They are kep
 them. A second record lists them, so that they also outlast a restart.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import chain

@@ -3,8 +3,6 @@
 ``members/comparisons.py`` decides when. Each job is for one ``StateVersion``, and is abandoned if the space changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import NamedTuple

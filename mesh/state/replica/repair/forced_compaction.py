@@ -11,8 +11,6 @@ data, and encoding its unpaged part blocks the event loop for about a second per
 The node's own latest writes are committed first, since the snapshot must not spread writes that a crash could lose.
 """
 
-from __future__ import annotations
-
 from gossamer.mesh.protocol.facts import StateDamaged
 from gossamer.mesh.state.replica.compaction import base, checkpoints, compactor
 from gossamer.mesh.state.replica.logs.backup import may_have_diverged

@@ -11,8 +11,6 @@ The user can accept any of them. That deletes no damaged record, because logs an
 Holes stay too, or a member that returns with their records would take them for deleted.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple

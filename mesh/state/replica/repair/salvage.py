@@ -8,8 +8,6 @@ The frames above such a base may refer to the lost entries. A join replays them 
 exact state. So they are not compacted while another member may have those entries, up to a limit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import lru_cache
 

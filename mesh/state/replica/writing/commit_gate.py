@@ -6,8 +6,6 @@ and a commit that fails is undone by a rebuild. A watcher would see a record tha
 Later changes wait behind such a write, whoever has made them, so that each watch keeps its order.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Collection, Iterator

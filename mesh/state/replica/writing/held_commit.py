@@ -3,8 +3,6 @@
 A frame is sent only after its commit. So a crash leaves all of the series or nothing, on every member.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 

@@ -4,8 +4,6 @@ A signature costs the same for one change as for hundreds, here and on each rece
 only pays if they come.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from gossamer.mesh.base.state_config import StateConfig

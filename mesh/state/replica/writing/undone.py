@@ -1,7 +1,5 @@
 """Keeps ``space.confirm()`` from succeeding for writes that were rejected, or that have moved to another log."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

@@ -5,8 +5,6 @@
 If a commit fails, or peers have more of the log than this disk, a new log begins (``own_log.py``).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import deque
