@@ -58,7 +58,7 @@ class InvoiceLine:
 
 
 INDEXES = {"artists": (), "tracks": ("artist",), "invoices": ("customer", "at"), "lines": ("invoice", "track")}
-SQL_TYPES = {"str": "TEXT", "datetime": "TEXT", "Decimal": "REAL", "int": "INTEGER"}
+SQL_TYPES: dict[object, str] = {str: "TEXT", datetime: "TEXT", Decimal: "REAL", int: "INTEGER"}
 REVENUE = "sum(l.price * l.quantity) AS revenue"
 STATEMENTS = {
     "best-selling artists": f"SELECT a.name, {REVENUE} FROM lines l JOIN tracks t ON t._id = l.track "
@@ -106,7 +106,7 @@ def _load_sqlite(database: sqlite3.Connection, store: dict[str, dict[str, Any]])
         return float(value) if type(value) is Decimal else str(value) if type(value) is datetime else value
 
     for key, records in store.items():
-        columns = [f"{field.name} {SQL_TYPES[str(field.type)]}" for field in fields(records["0"])]
+        columns = [f"{field.name} {SQL_TYPES[field.type]}" for field in fields(records["0"])]
         database.execute(f"CREATE TABLE {key} (_id TEXT PRIMARY KEY, {', '.join(columns)})")
         rows = [(id, *map(adapted, astuple(record))) for id, record in records.items()]
         database.executemany(f"INSERT INTO {key} VALUES (?{', ?' * len(columns)})", rows)

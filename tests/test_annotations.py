@@ -30,7 +30,7 @@ def failures(owner, module):
 
 def print_failures():
     for found in pkgutil.walk_packages(gossamer.__path__, "gossamer.", onerror=lambda name: None):
-        with suppress(ImportError):  # it needs an extra, or another operating system
+        with suppress(ImportError, AssertionError):  # it needs an extra, or asserts that it runs on Windows
             sys.stdout.writelines(f"{line}\n" for line in failures(import_module(found.name), found.name))
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import copy
 import inspect
 import pickle
+from annotationlib import Format
 from typing import Any
 
 import pytest
@@ -25,7 +26,11 @@ ERRORS = [*dict.fromkeys(each for each in EXPORTED if isinstance(each, type) and
 def sample(cls: Any) -> BaseException:
     if not inspect.isfunction(cls.__init__):
         return cls("a text")
-    needed = [each for each in inspect.signature(cls).parameters.values() if each.default is each.empty]
+    needed = [
+        each
+        for each in inspect.signature(cls, annotation_format=Format.STRING).parameters.values()
+        if each.default is each.empty
+    ]
     values = {it.name: next((SAMPLES[word] for word in SAMPLES if word in it.annotation), it.name) for it in needed}
     return cls(**values)
 

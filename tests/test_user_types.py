@@ -15,7 +15,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from tests.public_api import exported, function_of, members
+from tests.public_api import annotations_of, exported, function_of, members
 
 ROOT = Path(__file__).resolve().parent.parent
 APP = ROOT / "tests" / "typed_app.py"
@@ -76,7 +76,7 @@ def public_signatures():
         for name, member in members(thing).items() if inspect.isclass(thing) else [("", thing)]:
             if name != "__init__" and (function := function_of(member)) is not None:
                 variants = typing.get_overloads(function) or [function]
-                yield f"{path}.{name}", [variant.__annotations__ for variant in variants]
+                yield f"{path}.{name}", [annotations_of(variant) for variant in variants]
 
 
 def test_no_public_function_returns_a_mere_awaitable():

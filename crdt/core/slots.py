@@ -6,7 +6,7 @@ So the *slot* of a key holds one object of each type, and all replicas choose th
 
 from collections.abc import Iterable, Iterator
 from operator import methodcaller
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 
@@ -15,7 +15,7 @@ from gossamer.crdt.core.causal import STORES, Clock, Store, Thaw
 from gossamer.crdt.core.clock import Dot
 from gossamer.crdt.core.errors import InvalidBytes, UnknownOperation
 
-Slot: TypeAlias = "Store | dict[str, Store]"  # one object, or several by ``kind``
+type Slot = Store | dict[str, Store]  # one object, or several by ``kind``
 
 
 class Slots(msgspec.Struct, gc=False, eq=False):

@@ -14,6 +14,7 @@ import inspect
 import json
 import re
 import textwrap
+from annotationlib import Format
 from collections.abc import Iterator
 from importlib import import_module
 from pathlib import Path
@@ -250,7 +251,11 @@ def _can_be_made(cls: Any) -> bool:
         return "Internal: " not in (cls.__doc__ or "")
     if not inspect.isclass(cls) or not inspect.isfunction(cls.__init__):
         return True
-    required = [each for each in inspect.signature(cls.__init__).parameters.values() if each.default is each.empty]
+    required = [
+        each
+        for each in inspect.signature(cls.__init__, annotation_format=Format.STRING).parameters.values()
+        if each.default is each.empty
+    ]
     types = {word for each in required for word in re.findall(r"\b[A-Z]\w+", str(each.annotation))}
     types -= {"None", *(each.name for each in public_names())}
     scope = cls.__init__.__globals__  # it lacks our types that are imported for annotations only

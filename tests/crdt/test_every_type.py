@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import inspect
 import random
+from annotationlib import Format
 from contextlib import suppress
 from typing import Any
 
@@ -36,7 +37,7 @@ def writes(handle: type[Any]) -> list[tuple[str, list[str]]]:
         method = inspect.getattr_static(handle, name)
         if name.startswith("_") or not inspect.isfunction(method) or hasattr(method, "__wrapped__"):
             continue
-        signature = inspect.signature(method)
+        signature = inspect.signature(method, annotation_format=Format.STRING)
         taken = [each for each in [*signature.parameters.values()][1:] if each.kind is each.POSITIONAL_OR_KEYWORD]
         given = [str(each.annotation) for each in taken if each.default is each.empty or str(each.annotation) == "int"]
         if signature.return_annotation == "None" and set(given) <= set(ARGUMENTS):

@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import fields, is_dataclass, replace
 from typing import Any, TypeAlias
 
+from gossamer.crdt.typed.hints import field_types
 from gossamer.mesh.base.extensions import entry_points, load
 from gossamer.mesh.cli.config.sources import ConfigEntry
 from gossamer.mesh.cli.config.values import setting_value
@@ -48,7 +49,7 @@ def _changed(group: Any, prefix: str, entries: Mapping[str, ConfigEntry]) -> Any
         if is_dataclass(default):
             values[field.name] = _changed(default, f"{key}.", entries)
         elif key in entries:
-            values[field.name] = setting_value(key, default, str(field.type), entries[key])
+            values[field.name] = setting_value(key, default, field_types(type(group))[field.name], entries[key])
             places.append(entries[key].place)
     try:
         return replace(group, **values)

@@ -5,7 +5,7 @@ import re
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 from urllib.parse import quote, unquote
 
 import click
@@ -84,11 +84,12 @@ def _with_full_paths(url: str, folder: Path) -> str:
     return _OPTION_FILE.sub(complete, _SQLITE_FILE.sub(complete, url))
 
 
-def setting_value(key: str, default: Any, annotation: str, entry: ConfigEntry) -> Any:
+def setting_value(key: str, default: Any, annotation: Any, entry: ConfigEntry) -> Any:
     """The value for a field of a class of settings. Its unit is a word of its name."""
-    if annotation.startswith("bool"):
+    kind, *_ = get_args(annotation) or [annotation]  # of ``int | None``, the first
+    if kind is bool:
         return truth_of(entry)
-    if annotation == "str":
+    if annotation is str:
         if not isinstance(entry.value, str):
             raise Misused(f"{entry.place} must be a single string", "write it in quotes")
         return entry.value
@@ -100,7 +101,7 @@ def setting_value(key: str, default: Any, annotation: str, entry: ConfigEntry) -
             raise Misused(f"{entry.place} needs {len(default)} numbers", f"the default is {list(default)}")
         return numbers
     number = _number_of(entry, unit)
-    if not annotation.startswith("int"):
+    if kind is not int:
         return float(number)
     if number != int(number):
         raise Misused(f"{entry.place} cannot be {entry.value!r}", "give a whole number")

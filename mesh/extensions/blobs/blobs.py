@@ -37,9 +37,7 @@ from gossamer.mesh.extensions.blobs.wire import COPIES, DONE, UNOWNED, Extend, H
 from gossamer.mesh.extensions.storage.errors import BlobDamaged, BlobNotDeleted, KeepersUnreachable, UnknownBlob
 from gossamer.transport.identity import NodeId
 
-type Data = (
-    "bytes | bytearray | memoryview | str | os.PathLike[str] | Readable | Iterable[bytes] | AsyncIterable[bytes]"
-)
+type Data = bytes | bytearray | memoryview | str | os.PathLike[str] | Readable | Iterable[bytes] | AsyncIterable[bytes]
 
 COPIES_MAX = 16
 READER_POLL_S = 0.05  # while a FIFO has no reader

@@ -8,6 +8,7 @@ import inspect
 import json
 import subprocess
 import sys
+from annotationlib import Format
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -194,7 +195,11 @@ def test_every_error_keeps_its_class_text_and_fields() -> None:
     kinds = [each for each in kinds if issubclass(each, gossamer.MeshError) and each not in NEVER_SENT]
     assert len(kinds) > 60
     for kind in kinds:
-        named = inspect.signature(kind).parameters if inspect.isfunction(kind.__init__) else None
+        named = (
+            inspect.signature(kind, annotation_format=Format.STRING).parameters
+            if inspect.isfunction(kind.__init__)
+            else None
+        )
         wanted = {name: each for name, each in (named or {}).items() if each.default is each.empty}
         fields = {
             name: samples.get(each.annotation, {id: 1} if "Mapping" in each.annotation else "text")

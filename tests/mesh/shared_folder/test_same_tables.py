@@ -15,8 +15,9 @@ from tests.mesh.shared_folder.document_member import client_table
 from tests.test_docs import ROOT
 
 MODULES = (
-    "table", "table_batches", "table_expiry", "table_forms", "table_merges", "table_queries", "table_round_trips",
-    "table_sizes", "table_trash", "table_zones", "model_changes",
+    "test_table", "test_table_batches", "test_table_expiry", "test_table_forms", "test_table_merges",
+    "mirror.test_queries", "test_table_round_trips", "test_table_sizes", "test_table_trash", "test_table_zones",
+    "test_model_changes",
 )  # fmt: skip
 
 # The rows of the manual, each with the test that this file replaces because of it.
@@ -30,7 +31,7 @@ DIFFERENCES = {
 }
 
 for module in MODULES:
-    for name, test in vars(import_module(f"tests.crdt.test_{module}")).items():
+    for name, test in vars(import_module(f"tests.crdt.{module}")).items():
         if name.startswith("test_") and name not in DIFFERENCES.values():
             assert name not in globals()
             globals()[name] = test
