@@ -83,7 +83,8 @@ def check(text: str, parameters: int, fields: Fields) -> Checked:
                 empty.setconfig(sqlite3.SQLITE_DBCONFIG_DQS_DML, False)
                 empty.execute(f"EXPLAIN {text}", [None] * parameters).close()
         except sqlite3.Error as wrong:
-            raise InvalidValue(f"{reason_of(wrong)}. {_QUOTES}. {_known(fields, named, obstacles)}") from None
+            reason, _, _ = reason_of(wrong).replace('"', "").partition(" - ")  # SQLite's own hint would repeat ours
+            raise InvalidValue(f"{reason}. {_QUOTES}. {_known(fields, named, obstacles)}") from None
     width = 0
     for _, opcode, _, second, *rest in program:
         if (opcode == "OpenRead" and second == _SCHEMA_PAGE) or (opcode == "VOpen" and rest[1] not in allowed):
