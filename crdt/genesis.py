@@ -15,6 +15,7 @@ from typing import Any
 from msgspec.msgpack import Ext
 
 from gossamer.crdt.core.actors import GENESIS
+from gossamer.crdt.core.dicts import DICTS
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.path import SHORT_KEY
 from gossamer.crdt.core.sizes import STORED_BYTES_MAX, count_bytes
@@ -44,7 +45,7 @@ INCREMENTS_MAX = 1 << 16
 
 def actor_for(value: dict[str, Value]) -> str:
     """Return the name of the actor that writes ``value``. Raises ``InvalidValue``."""
-    if type(value) is not dict:
+    if type(value) not in DICTS:
         raise InvalidValue(f"document must be a dict, got {type(value).__name__}")
     for key in value:
         check_key(key)
@@ -97,7 +98,7 @@ class _GenesisWriter:
         for part in _parts(values):
             kinds = [_type_of(item, depth) for item in part]
             for offset, item in enumerate(part):
-                if kinds[offset] is None and type(item) in (dict, list):
+                if kinds[offset] is None and type(item) in (*DICTS, list):
                     with _under(at + offset):
                         pack(item)  # only to raise an error that has the index
             place.extend([kind or item for kind, item in zip(kinds, part, strict=True)])
@@ -123,7 +124,7 @@ def _type_of(value: Value, depth: int) -> type[Handle] | None:
     The value of another document may have a text or a sum that is too large for a register.
     """
     match value:
-        case dict():
+        case _ if isinstance(value, DICTS):
             # The entries of a dict need one more level. Unlike the keys of a plain value, those of a map have a size
             # limit.
             is_map = depth + bool(value) <= DEPTH_MAX and all(len(key) <= SHORT_KEY or _is_key(key) for key in value)
@@ -175,13 +176,13 @@ def _wide(value: Value, depth: int) -> Any:
     kind = type(value)
     if kind is int and not INT_MIN <= value <= INT_MAX:
         return Ext(0, b"%x" % value)
-    if (kind is not dict and kind is not list) or not depth:
+    if (kind not in DICTS and kind is not list) or not depth:
         canonical(value)
         return value
-    if kind is dict:
+    if kind in DICTS:
         canonical(dict.fromkeys(value))  # checks the keys
-    wide: Any = {} if kind is dict else [None] * len(value)
-    items = value.items() if kind is dict else enumerate(value)
+    wide: Any = {} if kind in DICTS else [None] * len(value)
+    items = value.items() if kind in DICTS else enumerate(value)
     for at, item in items:
         with _under(at):
             wide[at] = _wide(item, depth - 1)

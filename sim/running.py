@@ -11,6 +11,7 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 
+from gossamer.crdt.typed.hints import signature_of
 from gossamer.sim.base.errors import Deadlock, SimError
 from gossamer.sim.base.interrupts import interruptible
 from gossamer.sim.base.plan import Demand, Plan
@@ -295,7 +296,7 @@ def _waits_at(task: asyncio.Task[Any]) -> str:
 
 def _takes_world(predicate: Callable[..., object]) -> bool:
     """Whether ``predicate`` has a required parameter."""
-    for parameter in inspect.signature(predicate).parameters.values():
+    for parameter in signature_of(predicate).parameters.values():
         if parameter.default is parameter.empty:
             return parameter.kind is not parameter.VAR_POSITIONAL
     return False

@@ -80,6 +80,7 @@ def members(cls: type) -> dict[str, Any]:
     for base in filter(is_ours, reversed(cls.__mro__)):
         found |= {name: Field(each, base.__module__, base) for name, each in annotations_of(base).items()}
         found |= {name: each for name, each in vars(base).items() if is_ours(function_of(each))}
+    found.pop("__annotate_func__", None)  # the compiler makes it
     return {name: each for name, each in found.items() if not name.startswith("_") or name.endswith("__")}
 
 

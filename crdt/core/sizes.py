@@ -11,6 +11,7 @@ from operator import length_hint
 from types import NoneType
 from typing import Any
 
+from gossamer.crdt.core.dicts import DICTS
 from gossamer.crdt.core.errors import ChangeTooLarge, InvalidValue
 
 # Returns the bytes that the names of an object's fields take, and those fields. None if it does not know the object.
@@ -69,7 +70,7 @@ def _count(
             return before + size
     total = before + 1
     entries: Iterable[tuple[Any, Any]] = ()
-    if isinstance(value, dict):
+    if isinstance(value, DICTS):
         entries = value.items()
         for key in value:
             total += len(key) + 1 if type(key) is str else _count(key, 0, bytes_max, depth + 1, known, fields_of)

@@ -2,7 +2,7 @@
 
 Replicas must agree on which values are equal, and on their order. So a document stores a value as its canonical
 MessagePack bytes, with the shortest integers and lengths, 64-bit floats and sorted keys, and compares those bytes.
-Unlike in Python, 1, 1.0 and True are therefore three different values.
+Unlike in Python, 1, 1.0 and True are therefore three different values. A ``frozendict`` is stored as a dict.
 """
 
 from collections.abc import Iterable
@@ -11,6 +11,7 @@ from typing import Any, TypeAlias
 
 import msgspec
 
+from gossamer.crdt.core.dicts import DICTS
 from gossamer.crdt.core.errors import InvalidBytes, InvalidValue
 from gossamer.crdt.core.sizes import count_bytes
 
@@ -156,20 +157,20 @@ def sorted_keys(keys: Any) -> list[str]:
 def _check(value: Value, depth: int, left: int = INT_MAX) -> int:
     """Raise ``InvalidValue`` unless it is a plain value. Returns ``left`` less its least size, and stops below 0."""
     kind = type(value)
-    if kind is list or kind is dict:
+    if kind is list or kind in DICTS:
         if not depth:
             raise InvalidValue(f"value is nested deeper than {DEPTH_MAX} levels")
         left -= len(value)
         if left < 0:
             return left
-        if kind is dict:
+        if kind in DICTS:
             for key in value:
                 if type(key) is not str:
                     raise InvalidValue(f"dict keys must be str, got {type(key).__name__}")
                 left -= len(key)
         place: Any = None
         try:
-            for place, item in value.items() if kind is dict else enumerate(value):  # noqa: B007 - the error names it
+            for place, item in value.items() if kind in DICTS else enumerate(value):  # noqa: B007 - the error names it
                 if type(item) is str:
                     left -= len(item)
                 elif type(item) is not int or not INT_MIN <= item <= INT_MAX:
@@ -211,8 +212,8 @@ def _check_texts(value: Value) -> None:
             value.encode()
         except UnicodeEncodeError as error:
             raise InvalidValue(f"text contains a lone surrogate: {error}") from None
-    elif type(value) is list or type(value) is dict:
-        items = value.items() if type(value) is dict else enumerate(value)
+    elif type(value) is list or type(value) in DICTS:
+        items = value.items() if type(value) in DICTS else enumerate(value)
         for at, item in items:
             if type(at) is str:
                 _check_texts(at)

@@ -22,6 +22,7 @@ from typing import Any, Protocol
 
 import msgspec
 
+from gossamer.crdt.core.dicts import DICTS
 from gossamer.crdt.core.errors import InvalidValue
 from gossamer.crdt.core.sizes import STORED_BYTES_MAX, WRITE_BYTES_MAX, Oversized
 from gossamer.crdt.core.value import Value, check_key, pack_unchecked
@@ -510,7 +511,7 @@ def _walk(value: Any, plain: Value, sources: Sources) -> None:
         pairs = zip(value, plain, strict=False)
     elif type(plain) is dict:
         sources[id(plain)] = (value, plain)  # holding the dict keeps Python from reusing its id
-        if isinstance(value, dict):
+        if isinstance(value, DICTS):
             pairs = zip(value.values(), plain.values(), strict=False)
         else:
             fields = {key: getattr(value, name, msgspec.UNSET) for key, name in keys_of(type(value)).items() if name}

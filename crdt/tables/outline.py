@@ -225,7 +225,7 @@ def _accepts_other_values(form: Form) -> bool:
 def _has_named_fields(form: Form) -> bool:
     if form.kind == "model":
         return not getattr(form.cls, "__pydantic_root_model__", False)
-    return form.kind == "structure" and not form.is_positional
+    return form.kind == "structure" and not form.is_positional and form.extra is None
 
 
 def _has_own_code(cls: Any) -> bool:

@@ -5,7 +5,6 @@ value does not name its class, so every option is tried.
 """
 
 import dataclasses
-import inspect
 import re
 from contextlib import suppress
 from types import NoneType
@@ -16,7 +15,7 @@ import msgspec
 from gossamer.crdt.typed.differences import differences
 from gossamer.crdt.typed.fields import is_pydantic_dataclass, keys_of
 from gossamer.crdt.typed.forms import Form
-from gossamer.crdt.typed.hints import type_name
+from gossamer.crdt.typed.hints import signature_of, type_name
 from gossamer.crdt.typed.models import build_custom
 from gossamer.crdt.typed.plain import SCALARS, is_same, plain
 
@@ -208,6 +207,11 @@ def _build_structure(form: Form, value: Any, memo: _Memo) -> Any:
                 found[name] = built
         elif is_required:
             raise Mismatch(f"Object missing required field `{key}`")
+    if form.extra is not None:
+        declared = {field.key for field in form.fields}
+        for key, entry in given.items():
+            if key not in declared:
+                found[msgspec.convert(key, str)] = build(form.extra, entry, memo, f".{key}")
     if is_pydantic_dataclass(form.cls):
         return _validated(form.cls, given | found)
     return _instance(form.cls, found)
@@ -234,6 +238,6 @@ def _instance(cls: Any, fields: dict[str, Any]) -> Any:
                 field.default if field.default_factory is dataclasses.MISSING else field.default_factory()
             )
         object.__setattr__(made, field.name, fields[field.name])
-    if hasattr(made, "__post_init__") and not inspect.signature(made.__post_init__).parameters:  # no `InitVar`
+    if hasattr(made, "__post_init__") and not signature_of(made.__post_init__).parameters:  # no `InitVar`
         made.__post_init__()
     return made

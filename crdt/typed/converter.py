@@ -35,6 +35,7 @@ class Converter:
         self.has_bytes = any(form.cls in (bytes, bytearray) for form in self.forms)
         self.has_nested_structures = bool(structures - {self.root})
         self.has_factories = any(factories_of(form.cls) for form in structures)
+        self.has_extra_items = any(form.extra for form in structures)
         self.has_unchecked = any(form.kind in ("any", "unknown") for form in self.forms)
         has_registered = any(form.kind == "custom" and is_registered(form.cls) for form in self.forms)
         self.can_lose = bool(structures or self.union_members or has_registered)

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from gossamer.crdt.core.dicts import DICTS
 from gossamer.crdt.typed.differences import differences
 from gossamer.crdt.typed.fields import factories_of, fields_of, keys_of
 from gossamer.crdt.typed.plain import SCALARS, plain
@@ -47,7 +48,7 @@ def made_parts(
                     pairs.append((key, {}, fields[name]))
                 else:
                     yield (*keys, key), Made((cls, name), fields[name])
-    elif isinstance(given, dict) and isinstance(built, dict):
+    elif isinstance(given, dict) and isinstance(built, DICTS):
         are_converted = len(given) == len(built) and given.keys() != built.keys()
         found = dict(zip(given, built.values(), strict=True)) if are_converted else built
         pairs = [(key, entry, found[key]) for key, entry in given.items() if key in found]
@@ -65,8 +66,8 @@ def made_parts(
 def _has_factories(value: Any) -> bool:
     if (fields := fields_of(value)) is not None:
         return bool(factories_of(type(value))) or _has_factories(fields)
-    parts = value.values() if isinstance(value, dict) else value
-    return isinstance(value, dict | list | tuple | set | frozenset) and any(map(_has_factories, parts))
+    parts = value.values() if isinstance(value, DICTS) else value
+    return isinstance(value, (*DICTS, list, tuple, set, frozenset)) and any(map(_has_factories, parts))
 
 
 def with_parts(given: Any, parts: dict[Keys, Made]) -> Any:

@@ -9,6 +9,7 @@ from contextlib import suppress
 from enum import Enum
 from typing import Any, NamedTuple
 
+from gossamer.crdt.core.dicts import DICTS
 from gossamer.crdt.typed.custom import is_registered
 from gossamer.crdt.typed.fields import fields_of, is_model, keys_of
 from gossamer.crdt.typed.plain import SCALARS, plain
@@ -67,7 +68,7 @@ def differences(
         yield Difference(path, given, cls, is_changed=True)
     elif isinstance(given, Enum) and isinstance(built, Enum) and isinstance(given, union_members):
         yield Difference(path, given, cls, is_changed=True)  # members of two enums of numbers or texts may be equal
-    elif isinstance(given, dict) and new is not None:  # a dict became an object
+    elif isinstance(given, DICTS) and new is not None:  # a dict became an object
         keys = keys_of(cls) | {key: key for key in new}
         names = {key: name for key in given if (name := keys.get(key)) is not None and name in new}
         is_opaque = not keys_of(cls) and is_model(cls) and not hasattr(cls, "model_fields")
@@ -80,7 +81,7 @@ def differences(
                 yield Difference(path, given, cls, dropped, filled)
             pairs = [(f".{key}", given[key], new[name]) for key, name in names.items()]
             is_field = False
-    elif isinstance(built, dict) and (old is not None or isinstance(given, dict)):  # either became a dict
+    elif isinstance(built, DICTS) and (old is not None or isinstance(given, DICTS)):  # either became a dict
         if old is not None:
             given = plain(given)
             if type(given) is not dict:

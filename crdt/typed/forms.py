@@ -13,7 +13,9 @@ from typing import (
     Literal,
     LiteralString,
     NamedTuple,
+    Never,
     NotRequired,
+    ReadOnly,
     Required,
     TypeVar,
     Union,
@@ -23,6 +25,7 @@ from typing import (
 
 import msgspec
 
+from gossamer.crdt.core.dicts import FROZEN_DICT
 from gossamer.crdt.typed.constraints import Constraints, constraints_of
 from gossamer.crdt.typed.custom import CustomType, custom_type
 from gossamer.crdt.typed.fields import (
@@ -35,7 +38,7 @@ from gossamer.crdt.typed.fields import (
     model_fields,
     optional_fields,
 )
-from gossamer.crdt.typed.hints import field_types, substituted
+from gossamer.crdt.typed.hints import extra_items_of, field_types, substituted
 
 COLLECTIONS: dict[Any, type] = {
     **dict.fromkeys((list, abc.Sequence, abc.MutableSequence, abc.Collection), list),
@@ -45,6 +48,7 @@ COLLECTIONS: dict[Any, type] = {
 }
 MAPPINGS: dict[Any, type] = {
     **dict.fromkeys((dict, abc.Mapping, abc.MutableMapping, defaultdict), dict),
+    FROZEN_DICT: FROZEN_DICT,
     Counter: Counter,
     OrderedDict: OrderedDict,
 }
@@ -76,6 +80,7 @@ class Form:
         self.cls: Any = None  # the class of its values
         self.parts: list[Form] = []  # the forms of its items, of its keys and values, of its options or of its fields
         self.fields: list[Field] = []
+        self.extra: Form | None = None  # of the further keys that a ``TypedDict`` allows
         self.metas: tuple[msgspec.Meta, ...] = ()  # msgspec's constraints
         self.constraints: Constraints | None = None  # pydantic's constraints
         self.choices: tuple[Any, ...] = ()  # the values of a ``Literal``, or the members of an enum
@@ -85,7 +90,7 @@ class Form:
         """This form and all that it consists of."""
         found = [self]
         for form in found:
-            found += [part for part in dict.fromkeys(form.parts) if part not in found]
+            found += [part for part in dict.fromkeys([*form.parts, form.extra]) if part and part not in found]
         return found
 
     @cached_property
@@ -157,17 +162,18 @@ class _Parser:
             if not self._models_open:
                 form.constraints = form.constraints or constraints_of(arguments[0], arguments[1:])
             self._classify(form, arguments[0])
-        elif cls in (Final, Required, NotRequired) or getattr(cls, "_name", None) == "ReadOnly":
+        elif cls in (Final, Required, NotRequired, ReadOnly):
             self._classify(form, arguments[0] if arguments else Any)
         elif isinstance(cls, TypeVar):
-            self._classify(form, cls.__bound__ or Any)
+            with suppress(NameError, ImportError):  # the bound of a type parameter is evaluated only now
+                self._classify(form, cls.__bound__ or Any)
             if form.kind == "unknown":
                 form.kind = "any"
                 form.is_foreign = True
         elif hasattr(cls, "__supertype__") or cls is LiteralString:
             self._classify(form, getattr(cls, "__supertype__", str))
         elif type(cls).__name__ == "TypeAliasType":
-            with suppress(NameError):
+            with suppress(NameError, ImportError):
                 value = substituted(cls.__value__, dict(zip(cls.__type_params__, arguments, strict=False)))
                 self._classify(form, value)
         elif cls is Union or cls is UnionType:
@@ -226,6 +232,9 @@ class _Parser:
             form.fields = list(self._fields(annotation, cls))
             form.kind = "structure"
             form.cls = dict if is_typed_dict(cls) else cls
+            if is_typed_dict(cls) and (extra := extra_items_of(annotation)) is not Never:
+                form.extra = self._form(extra)
+                form.is_foreign = True  # msgspec 0.23 drops those keys
             form.is_foreign |= is_pydantic_dataclass(cls)  # msgspec would skip its validation
             # msgspec 0.23 does not find a field with a name such as "größe" until it has encoded one.
             form.is_foreign |= (

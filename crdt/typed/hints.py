@@ -1,19 +1,49 @@
 """Evaluates type hints, also those that are text, generic, or not defined at run time."""
 
+import inspect
 import re
 import sys
+import typing
 from annotationlib import Format, get_annotations
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import reduce
 from operator import is_, or_
 from types import SimpleNamespace, UnionType
-from typing import Any, Self, TypeVar, get_args, get_origin, get_type_hints
+from typing import (
+    Any,
+    ForwardRef,
+    Literal,
+    Never,
+    NoReturn,
+    ReadOnly,
+    Self,
+    TypeVar,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
+
+_NO_EXTRA_ITEMS = getattr(typing, "NoExtraItems", None)  # Python 3.14 lacks it
 
 
 def annotations_of(owner: Any) -> dict[str, Any]:
     """The annotations of a function or of one class as they were written: text stays text."""
     return get_annotations(owner, format=Format.FORWARDREF)
+
+
+def signature_of(function: Callable[..., Any]) -> inspect.Signature:
+    """Like ``inspect.signature``, but also if an annotation names what only type checkers import."""
+    return inspect.signature(function, annotation_format=Format.FORWARDREF)
+
+
+def has_text(annotation: Any) -> bool:
+    """Whether a part of ``annotation`` still has to be evaluated."""
+    if isinstance(annotation, str | ForwardRef):
+        return True
+    arguments = getattr(annotation, "__args__", ())
+    # The strings in a ``Literal`` are values, and not names of types.
+    return bool(arguments) and get_origin(annotation) is not Literal and any(map(has_text, arguments))
 
 
 class Unresolved:
@@ -49,6 +79,21 @@ def field_types(annotation: Any) -> dict[str, Any]:
     for name, hint in annotations_of(cls).items():
         hints[name] = substituted(resolved(hint, module, local), scope)
     return hints
+
+
+def extra_items_of(annotation: Any) -> Any:
+    """The type of the further keys that a ``TypedDict`` declares or inherits with ``extra_items``, or ``Never``."""
+    cls = get_origin(annotation) or annotation
+    scope = dict(zip(getattr(cls, "__parameters__", ()), get_args(annotation), strict=False))
+    if getattr(cls, "__closed__", None) or _NO_EXTRA_ITEMS is None:
+        return Never
+    hint = getattr(cls, "__extra_items__", _NO_EXTRA_ITEMS)
+    if hint is _NO_EXTRA_ITEMS:
+        inherited = (extra_items_of(substituted(base, scope)) for base in getattr(cls, "__orig_bases__", ()))
+        return next((hint for hint in inherited if hint is not Never), Never)
+    module = getattr(sys.modules.get(cls.__module__), "__dict__", {})
+    hint = substituted(resolved(hint, module, {named.__name__: named for named in (cls, *cls.__type_params__)}), scope)
+    return Never if hint in (NoReturn, ReadOnly[Never]) else hint
 
 
 def substituted(annotation: Any, scope: dict[Any, Any]) -> Any:

@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+from gossamer.crdt.core.dicts import DICTS
 from gossamer.crdt.core.sizes import Oversized
 from gossamer.crdt.typed.conversion import Mismatch
 from gossamer.crdt.typed.converter import converter_of
@@ -112,7 +113,7 @@ def _locate(value: Any, error: Exception) -> Mismatch:
                 path,
                 "store it as bytes, as `os.fsencode` gives them",
             )
-        case TypeError() if isinstance(value, dict) and "unhashable" in describe(error):
+        case TypeError() if isinstance(value, DICTS) and "unhashable" in describe(error):
             return Mismatch("a key is a dataclass or a model", path, "use str, int or tuple keys, or a list of pairs")
         case TypeError() if type(error) is TypeError:
             return Mismatch(describe(error).removeprefix("TypeError: "), path)
@@ -133,7 +134,7 @@ def _failing_part(value: Any) -> tuple[str, Any, Exception] | None:
 
 def parts_of(value: Any) -> Iterator[tuple[str, Any]]:
     """The keys, items or fields of ``value``, each with its step of a path."""
-    if isinstance(value, dict):
+    if isinstance(value, DICTS):
         for key, entry in value.items():
             yield "[key]", key
             yield f".{key}" if isinstance(key, str) and key.isidentifier() else f"[{key!r:.60}]", entry

@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 
+from gossamer.crdt.core.dicts import DICTS
 from gossamer.crdt.typed.custom import REGISTERED, CustomType, custom_type, is_registered
 from gossamer.crdt.typed.fields import cached, fields_of, is_model, is_text
 
@@ -45,7 +46,7 @@ def _check_losses(value: Any) -> Any:
     ``_simpler`` checks what it converts.
     """
     parts: Any = ()
-    if isinstance(value, dict):
+    if isinstance(value, DICTS):
         parts = value.values()
         if not SCALARS.issuperset(map(type, value)):
             parts = [*value, *parts]

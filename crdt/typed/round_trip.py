@@ -4,6 +4,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
 
+from gossamer.crdt.core.dicts import DICTS
 from gossamer.crdt.typed.conversion import Mismatch
 from gossamer.crdt.typed.converter import converter_of
 from gossamer.crdt.typed.custom import is_registered
@@ -55,7 +56,7 @@ def is_damage(change: Difference) -> bool:
     These do not count: an annotation selects some keys of a dict, all fields of an object pass to another class, or a
     value stays plain.
     """
-    if isinstance(change.given, dict):
+    if isinstance(change.given, DICTS):
         return change.is_changed
     fields = fields_of(change.given)
     if type(change.given) is change.cls or type(change.given) in (*SCALARS, bytearray):
@@ -77,7 +78,7 @@ def is_copy(back: Any, value: Any) -> bool:
         return False
     if isinstance(value, list | tuple):
         return len(back) == len(value) and all(map(is_copy, back, value))
-    if isinstance(value, dict):
+    if isinstance(value, DICTS):
         return back.keys() == value.keys() and all(is_copy(back[key], entry) for key, entry in value.items())
     fields = fields_of(value)
     return is_copy(fields_of(back), fields) if fields else bool(plain(back) == plain(value))

@@ -6,11 +6,13 @@ Every node imports this module, so it imports ``crdt.typed`` only when a value n
 """
 
 from contextlib import suppress
+from functools import lru_cache
 from typing import Any
 
 import msgspec
 
 from gossamer.crdt.core.sizes import Oversized
+from gossamer.mesh.base.own_code import is_own_code
 from gossamer.transport.codec import VALUE_BYTES_MAX, check_nesting, decode_extended, encode_value, too_large
 from gossamer.transport.errors import ValueRefused
 
@@ -62,11 +64,13 @@ def as_type(value: Any, wanted: Any) -> Any:
     """The plain ``value`` as the type ``wanted``. Raises ``ValueRefused``, whose ``rule`` names the field, and
     ``TypeError`` for a type that nothing can be checked against."""
     try:
+        if _has_extra_items(wanted):
+            raise TypeError(f"the extra items of {wanted!r} cannot be checked")  # unless the converter can
         # Programs rely on all that msgspec accepts. It ignores the constraints of pydantic outside of a model.
         return msgspec.convert(value, wanted)
     except msgspec.ValidationError as wrong:
         refusal: Exception = ValueRefused(str(wrong))
-    except TypeError as wrong:
+    except (TypeError, NameError) as wrong:  # the converter does without the bound of a type parameter
         refusal = wrong
 
     from gossamer.crdt.typed.conversion import Mismatch
@@ -81,11 +85,21 @@ def as_type(value: Any, wanted: Any) -> Any:
         raise ValueRefused(str(wrong)) from None
 
 
+@lru_cache(1024)
+def _has_extra_items(wanted: Any) -> bool:
+    """Whether it has a ``TypedDict`` with ``extra_items``, which msgspec would drop."""
+    if isinstance(wanted, type) and (wanted.__module__ == "builtins" or is_own_code(wanted.__module__)):
+        return False  # a node's own requests do not load the converter
+    from gossamer.crdt.typed.converter import converter_of
+
+    return converter_of(wanted).has_extra_items
+
+
 def check_type(wanted: Any) -> None:
     """Raise ``TypeError`` unless values can be checked against ``wanted``."""
     try:
         msgspec.json.schema(wanted)
-    except TypeError:
+    except TypeError, NameError:
         from gossamer.crdt.typed.converter import schema_of
 
         schema_of(wanted)

@@ -9,6 +9,7 @@ from hashlib import blake2b
 from itertools import filterfalse
 from typing import Any
 
+from gossamer.crdt.core.dicts import DICTS
 from gossamer.crdt.typed.fields import fields_of
 from gossamer.crdt.typed.plain import plain
 
@@ -61,7 +62,7 @@ class _Encoder:
                 return _joined(b"[", self._encode_all(value, depth))
             case set() | frozenset():
                 return _joined(b"[", sorted(self._encode_all(value, depth)))
-            case dict():
+            case _ if isinstance(value, DICTS):
                 return _joined(b"{", sorted(self._encode_pair(*pair, depth + 1) for pair in value.items()))
         # ``plain`` would fix the order of a set in a field, and may leave out a field that has its default.
         simpler = fields_of(value)

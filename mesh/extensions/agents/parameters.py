@@ -16,7 +16,7 @@ from gossamer.crdt.typed.conversion import Mismatch
 from gossamer.crdt.typed.converter import Converter, converter_of
 from gossamer.crdt.typed.differences import Difference, differences
 from gossamer.crdt.typed.fields import fields_of, is_structure, keys_of
-from gossamer.crdt.typed.hints import field_types
+from gossamer.crdt.typed.hints import field_types, signature_of
 from gossamer.crdt.typed.plain import SCALARS
 from gossamer.crdt.typed.schema import default_keyword
 from gossamer.crdt.typed.schema_reader import PARAMETERS
@@ -46,7 +46,7 @@ class Parameters:
         self._call: str | None = None
         self._defaults: dict[str, Any] = {}  # the results of `pydantic.Field()` that stand for a default
         fields: list[tuple[str, Any] | tuple[str, Any, Any]] = []
-        parameters = {name: each for name, each in inspect.signature(function).parameters.items() if name not in bound}
+        parameters = {name: each for name, each in signature_of(function).parameters.items() if name not in bound}
         for name, each in parameters.items():
             if each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD, each.POSITIONAL_ONLY):
                 raise TypeError(f"{function!r} takes {each}: callers send arguments by name, so write each one out")

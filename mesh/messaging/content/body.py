@@ -1,6 +1,7 @@
 """Encodes message bodies, and checks them against the type that the handler or the caller expects."""
 
 import inspect
+from annotationlib import Format
 from collections.abc import (
     AsyncGenerator,
     AsyncIterable,
@@ -19,6 +20,7 @@ from typing import Any, TypeVar, cast, get_args, get_origin
 
 from gossamer.crdt.core.array_parts import array_header
 from gossamer.crdt.core.value import pack_unchecked
+from gossamer.crdt.typed.hints import has_text, signature_of
 from gossamer.mesh.base.bodies import as_type, check_type, encode_typed
 from gossamer.mesh.base.errors import HandlerFailed
 from gossamer.mesh.messaging.content.received import Encoded, Message, Request
@@ -156,11 +158,15 @@ def _body_of(function: Callable[[Any], Any]) -> Any:
     """Return the type of the body in the handler's annotation, or ``Any`` if it has none."""
     try:
         signature = inspect.signature(function, eval_str=True)
-    except NameError as error:
-        plain = list(inspect.signature(function).parameters.values())[:1]
-        if plain and "[" in str(plain[0].annotation):
-            raise TypeError(f"cannot resolve the annotation {plain[0].annotation!r} of {function!r}: {error}") from None
-        return Any  # Request or Message under another name, known to type checkers only: nothing to check
+    except (NameError, ImportError) as error:
+        signature = signature_of(function)
+        first = next((parameter.annotation for parameter in signature.parameters.values()), None)
+        if has_text(first):
+            written = inspect.signature(function, annotation_format=Format.STRING)
+            text = next(iter(written.parameters.values())).annotation
+            if "[" in str(text):
+                raise TypeError(f"cannot resolve the annotation {text!r} of {function!r}: {error}") from None
+            return Any  # Request or Message under another name, known to type checkers only: nothing to check
     for parameter in list(signature.parameters.values())[:1]:
         if get_origin(parameter.annotation) in (Message, Request):
             return get_args(parameter.annotation)[0]

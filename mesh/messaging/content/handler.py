@@ -6,6 +6,7 @@ from types import FunctionType, MethodType
 from typing import Any
 from weakref import WeakKeyDictionary
 
+from gossamer.crdt.typed.hints import signature_of
 from gossamer.mesh.base.messages import TEXT_CHARS_MAX
 from gossamer.mesh.base.own_code import is_own_code
 from gossamer.mesh.messaging.content.body import BodyType
@@ -75,7 +76,7 @@ def _inspect(function: Callable[[Any], Any]) -> BodyType:
     if inspect.isgeneratorfunction(function):
         raise TypeError(f"{function!r} is a generator: a stream handler has to be async. Write `async def`")
     try:
-        inspect.signature(function).bind(None)
+        signature_of(function).bind(None)
     except TypeError:
         raise TypeError(
             f"{function!r} cannot be a handler: it has to accept one argument, the message or request"

@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from gossamer.crdt.core.dicts import DICTS
 from gossamer.crdt.typed.fields import fields_of, keys_of
 from gossamer.crdt.typed.plain import SCALARS, plain
 from gossamer.mesh.extensions.consensus.base.backend import refused
@@ -57,7 +58,7 @@ class UnknownFields:
             part.unknown = {
                 key: stored_parts[key] for key in stored_parts if key not in known_parts and key not in declared
             }
-            if isinstance(model, dict) and any(type(key) not in SCALARS for key in model):
+            if isinstance(model, DICTS) and any(type(key) not in SCALARS for key in model):
                 part.unknown = {}  # they are other spellings of its keys
         for key, member in _members(known, model).items():
             if key in stored_parts:
@@ -146,8 +147,8 @@ def _members(simple: Any, value: Any) -> dict[Any, Any]:
     members: list[Any] = []
     if fields is not None:
         members = [None] * (len(keys) - len(fields)) + list(fields.values())  # a tag comes first
-    elif isinstance(value, dict | list | tuple | set | frozenset):
-        members = list(value.values() if isinstance(value, dict) else value)
+    elif isinstance(value, (*DICTS, list, tuple, set, frozenset)):
+        members = list(value.values() if isinstance(value, DICTS) else value)
     return dict(zip(keys, members, strict=True)) if len(members) == len(keys) else dict.fromkeys(keys)
 
 

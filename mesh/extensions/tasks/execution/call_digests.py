@@ -1,12 +1,12 @@
 """Computes the digests by which a replay compares the arguments of a ``once``, a question or a child."""
 
-import inspect
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
 
 from gossamer.crdt.typed.fields import fields_of
+from gossamer.crdt.typed.hints import signature_of
 from gossamer.crdt.typed.plain import SCALARS
 from gossamer.mesh.extensions.agents.digests import OPAQUE, digest
 from gossamer.mesh.extensions.tasks.execution.replay import STEP_CHARS_MAX
@@ -35,7 +35,7 @@ def once_call(function: Callable[..., Any], arguments: Sequence[Any], named: Map
 def _positions_of(function: Callable[..., Any]) -> dict[str, int]:
     """Return the position of each parameter that a call may pass either way."""
     try:
-        parameters = inspect.signature(function).parameters.values()
+        parameters = signature_of(function).parameters.values()
     except TypeError, ValueError:
         return {}  # some built-in functions have no signature
     return {

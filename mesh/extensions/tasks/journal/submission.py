@@ -6,6 +6,7 @@ from typing import Any
 
 import msgspec
 
+from gossamer.crdt.core.dicts import DICTS
 from gossamer.crdt.typed.fields import has_fields
 from gossamer.crdt.typed.hints import Unresolved
 from gossamer.mesh.base.durations import positive_seconds, seconds
@@ -125,7 +126,7 @@ def prepare(
         raise ValueError(f"version must be at most {VERSION_CHARS_MAX} characters, got {version!r:.80}")
     if delay is not None and at is not None:
         raise ValueError("give `delay` or `at`, not both")
-    argument_values = arguments.values() if isinstance(arguments, dict) else (arguments,)
+    argument_values = arguments.values() if isinstance(arguments, DICTS) else (arguments,)
     for value in argument_values:
         check_faithful(value, "the arguments")
     submission = Submission(

@@ -13,15 +13,16 @@ from enum import Enum
 from functools import lru_cache, partial, reduce
 from operator import or_
 from types import CodeType, UnionType
-from typing import Any, ForwardRef, Literal, NamedTuple, Union, get_args, get_origin
+from typing import Any, NamedTuple, Union, get_args, get_origin
 
 import msgspec
 
+from gossamer.crdt.core.dicts import DICTS
 from gossamer.crdt.typed.conversion import Mismatch
 from gossamer.crdt.typed.converter import converter_of
 from gossamer.crdt.typed.defaults import Keys, Made, is_equal, made_parts, with_parts
 from gossamer.crdt.typed.fields import TYPES_CACHED, fields_of, has_fields
-from gossamer.crdt.typed.hints import annotations_of, resolved, type_name, with_self
+from gossamer.crdt.typed.hints import annotations_of, has_text, resolved, type_name, with_self
 from gossamer.crdt.typed.loose import convert_loosely
 from gossamer.crdt.typed.packing import describe, is_as_wanted, pack, require_size, unpack
 from gossamer.crdt.typed.plain import SCALARS, plain
@@ -310,7 +311,7 @@ def _canonical(value: Any) -> bytes:
         return _pack(name)
     if type(value) in SCALARS:
         return _pack(value)
-    if isinstance(value, dict):
+    if isinstance(value, DICTS):
         pairs = sorted([_canonical(key) + _canonical(item) for key, item in value.items()])
         return b"\xc1{" + _pack(len(pairs)) + b"".join(pairs)
     if isinstance(value, list | tuple | set | frozenset):
@@ -374,7 +375,7 @@ def _return_annotation(function: Any) -> Any:
         call = type(function).__call__
         return _return_annotation(call) if inspect.isfunction(call) else Any
     annotation = annotations_of(function).get("return", Any)
-    if not _has_text(annotation):
+    if not has_text(annotation):
         return annotation
     # A decorator copies the annotations, but their names belong to the module of the function that it wraps.
     module = getattr(inspect.unwrap(function), "__globals__", function.__globals__)
@@ -383,21 +384,12 @@ def _return_annotation(function: Any) -> Any:
         # Usually all names are defined, and then this is ten times as fast as `resolved`.
         with suppress(NameError):
             annotation = eval(_compiled(annotation), module, type_parameters)
-    return resolved(annotation, module, type_parameters) if _has_text(annotation) else annotation
+    return resolved(annotation, module, type_parameters) if has_text(annotation) else annotation
 
 
 @lru_cache(TYPES_CACHED)
 def _compiled(annotation: str) -> CodeType:
     return compile(annotation, "<annotation>", "eval")
-
-
-def _has_text(annotation: Any) -> bool:
-    """Whether a part of ``annotation`` still has to be evaluated."""
-    if isinstance(annotation, str | ForwardRef):
-        return True
-    arguments = getattr(annotation, "__args__", ())
-    # The strings in a ``Literal`` are values, and not names of types.
-    return bool(arguments) and get_origin(annotation) is not Literal and any(map(_has_text, arguments))
 
 
 def _awaited(annotation: Any) -> Any:

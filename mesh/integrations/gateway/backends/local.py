@@ -4,6 +4,7 @@ import inspect
 from collections.abc import Callable
 from typing import Any
 
+from gossamer.crdt.typed.hints import signature_of
 from gossamer.crdt.typed.plain import plain
 from gossamer.mesh.extensions.agents.agent import Agent
 from gossamer.mesh.extensions.agents.results import marked
@@ -43,7 +44,7 @@ class LocalBackend:
 
     async def send(self, connection: Callable[..., Any], turn: Turn) -> Reply:
         text = "".join(each.text or "" for each in turn.parts)
-        value = connection(text if "text" in inspect.signature(connection).parameters else turn)
+        value = connection(text if "text" in signature_of(connection).parameters else turn)
         if not inspect.isasyncgen(value):
             value = await value if inspect.isawaitable(value) else value
             return Reply.of(to_parts(with_parts(*marked(value))), value)
