@@ -14,6 +14,7 @@ from weakref import WeakSet
 from distributed import Client, Security, SpecCluster
 
 from gossamer.mesh.base.escaping import escape
+from gossamer.mesh.base.pickling import adapt_cloudpickle
 from gossamer.mesh.base.version import own_version
 from gossamer.mesh.control.machine.secret_watch import CHANGED, SecretWatch
 from gossamer.mesh.integrations.dask import internals, settings, sources
@@ -75,6 +76,7 @@ class MeshCluster(SpecCluster):
         size = worker_size(threads_per_worker, memory_limit)
         ignored = package_names(ignore_versions)
         internals.check()
+        adapt_cloudpickle()
         # These import the internals.
         from gossamer.mesh.integrations.dask.placement import PlacingScheduler
         from gossamer.mesh.integrations.dask.scheduler import SchedulerFromNode

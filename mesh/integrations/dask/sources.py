@@ -8,6 +8,8 @@ from contextlib import suppress
 from pathlib import Path
 from zipfile import ZIP_DEFLATED, ZipFile
 
+from gossamer.mesh.base.lazy_imports import is_pending
+
 SOURCES_BYTES_MAX = 256 << 20  # before compression; a guess, far above any project that is not installed
 
 
@@ -29,10 +31,12 @@ def modules_in(folder: Path) -> Iterator[Path]:
 
 
 def _is_package(path: Path) -> bool:
-    """A folder without ``__init__.py`` counts once it is imported. Others may be data sets or virtual environments."""
+    """A folder without ``__init__.py`` counts once it is imported, also lazily. Others may be data sets."""
     with suppress(PermissionError):
         if (path / "__init__.py").is_file():
             return True
+    if is_pending(path.name) and path.is_dir():
+        return True
     imported_from = getattr(sys.modules.get(path.name), "__path__", ())
     return any(Path(location).resolve() == path.resolve() for location in imported_from)
 

@@ -10,14 +10,12 @@ import pickle
 import sys
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from signal import SIGTERM
 from types import ModuleType
 from typing import Any
 
-import msgspec
-
+from gossamer.mesh.base.pickling import adapt_cloudpickle
 from gossamer.mesh.core.function_threads import as_runtime_error
 from gossamer.mesh.extensions.tasks.journal.errors import Fatal, TookTooLong, Uncertain, UnfitValue
 from gossamer.transport.runtime.worker_process import is_python
@@ -123,16 +121,14 @@ def pack(name: str, value: Any) -> tuple[bytes, list[type]]:
     """Return ``value`` as the process of the step ``name`` reads it, and the classes in it. Raises ``Fatal``."""
     import cloudpickle
 
+    adapt_cloudpickle()
     classes: list[type] = []
 
     class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         def reducer_override(self, item: Any) -> Any:
-            reduced = super().reducer_override(item)
-            if not isinstance(item, type):
-                return reduced
-            classes.append(item)
-            is_by_value = reduced is not NotImplemented and len(reduced) > 2
-            return _adapt_to_msgspec(item, *reduced) if is_by_value else reduced
+            if isinstance(item, type):
+                classes.append(item)
+            return super().reducer_override(item)
 
     buffer = io.BytesIO()
     pickler = Pickler(buffer)
@@ -145,36 +141,6 @@ def pack(name: str, value: Any) -> tuple[bytes, list[type]]:
             "`ctx` nor the node: pass plain values, and open connections inside it"
         ) from error
     return buffer.getvalue(), classes
-
-
-def _adapt_to_msgspec(cls: type, create: Any, arguments: Any, state: Any, *rest: Any) -> tuple[Any, ...]:
-    """Correct how cloudpickle copies a class. It knows neither the cache that msgspec puts on one, nor structs."""
-    attributes, slots = state
-    omitted = {"__msgspec_cache__"}
-    if issubclass(cls, msgspec.Struct):
-        omitted.update(cls.__struct_fields__)
-        config = cls.__struct_config__
-        options = {name: getattr(config, name) for name in dir(config) if not name.startswith("_")}
-        fields = msgspec.structs.fields(cls)
-        create = partial(_define_struct, bases=cls.__bases__, kw_only=len(cls.__match_args__) < len(fields), **options)
-        arguments = (
-            cls.__name__,
-            [msgspec.structs.replace(field, type=Any) for field in fields],
-            "__post_init__" in attributes,
-        )
-    attributes = {name: value for name, value in attributes.items() if name not in omitted}
-    return create, arguments, (attributes, slots), *rest
-
-
-def _define_struct(name: str, fields: list[msgspec.structs.FieldInfo], has_post_init: bool, **options: Any) -> type:
-    """Return a struct without its methods and annotations, which may refer to it and are added later."""
-    declared = []
-    for field in fields:
-        defaults = {"default": field.default, "default_factory": field.default_factory}
-        declared.append((field.name, Any, msgspec.field(name=field.encode_name, **defaults)))
-    # msgspec looks this method up only when the class is created.
-    namespace = {"__post_init__": lambda self: type(self).__post_init__(self)} if has_post_init else {}
-    return msgspec.defstruct(name, declared, namespace=namespace, **options)
 
 
 def _module_places() -> dict[str, tuple[str | None, list[str] | None]]:
