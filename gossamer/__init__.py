@@ -7,6 +7,7 @@ rooms in ``gossamer.yjs``. All other modules are internal.
 """
 
 import os
+import sys
 from functools import cache
 from importlib import import_module
 from typing import Any
@@ -15,6 +16,20 @@ from typing import Any
 # each in here. Where git makes no links, as on Windows, they are found in the folder above.
 if not os.path.isdir(os.path.join(__path__[0], "mesh")):
     __path__.append(os.path.dirname(__path__[0]))
+
+
+def _keep_own_imports_eager() -> None:
+    """Exempt gossamer from ``-X lazy_imports=all``. Its types and the simulator's stand-ins register when imported."""
+    former = sys.get_lazy_imports_filter()
+
+    def may_be_lazy(importer: str | None, name: str, fromlist: tuple[str, ...] | None) -> bool:
+        return str(importer).partition(".")[0] != "gossamer" and (former is None or former(importer, name, fromlist))
+
+    sys.set_lazy_imports_filter(may_be_lazy)
+
+
+if hasattr(sys, "set_lazy_imports_filter"):  # the stages for Windows and for fuzzing run on Python 3.14
+    _keep_own_imports_eager()
 
 # After a change, run ``python -m tests.stubs``.
 _NAMES = {
