@@ -87,6 +87,10 @@ def reloading[T](main: Callable[..., T], app: AppModules) -> tuple[Callable[...,
 
     names = {id(value): _name_of_argument(value, app) for value in (*call.args, *call.keywords.values())}
 
+    given = [value for value in (*call.args, *call.keywords.values()) if not names[id(value)]]
+    if any(app.is_test(origin_of(value)) for value in objects_in(given)):
+        modules_used_by(given, app.is_test)  # resolves the lazy imports of the test's callbacks, outside any process
+
     def own_copy(value: Any) -> Any:
         return pkgutil.resolve_name(found) if (found := names.get(id(value))) else value
 

@@ -14,6 +14,8 @@ from itertools import chain, islice
 from types import CellType, CodeType, FunctionType, MemberDescriptorType, MethodType, ModuleType
 from typing import Any
 
+from gossamer.crdt.core.dicts import DICTS
+from gossamer.mesh.base.lazy_imports import resolve_global
 from gossamer.sim.base.place import is_of_library
 from gossamer.sim.loop.bound import globals_of
 from gossamer.sim.process.app_modules import file_of
@@ -22,7 +24,7 @@ from gossamer.sim.process.patches import origin_of
 VALUES_MAX = 2000  # how many values nested in one global are compared, breadth first
 
 _PLAIN = (str, bytes, int, type(None))
-_COLLECTIONS = (dict, list, tuple, set, deque, bytearray)
+_COLLECTIONS = (*DICTS, list, tuple, set, deque, bytearray)
 _CONTAINERS = (*_COLLECTIONS, partial, MethodType, CellType)
 _DEFINITIONS = (ModuleType, FunctionType, type, property, staticmethod, classmethod, MemberDescriptorType)
 _MISSING = object()
@@ -116,10 +118,10 @@ class ModuleState:
             return None
         if issubclass(kind, float):
             return lambda value: (float.hex(value), ())  # as text, since NaN is not equal to itself
-        if issubclass(kind, dict):
-            return lambda value: (dict.__len__(value), chain.from_iterable(dict.items(value)))
         if issubclass(kind, _COLLECTIONS):
             base: Any = next(base for base in _COLLECTIONS if issubclass(kind, base))
+            if base in DICTS:
+                return lambda value: (base.__len__(value), chain.from_iterable(base.items(value)))
             return lambda value: (base.__len__(value), base.__iter__(value))
         if origin_of(kind) not in self._modules or issubclass(kind, _DEFINITIONS):
             return lambda value: (id(value), ())
@@ -141,14 +143,26 @@ def _has_state(value: object) -> bool:
     return not issubclass(type(value), (*_PLAIN, float, tuple, *_DEFINITIONS))
 
 
-def modules_used_by(function: Callable[..., Any], is_test: Callable[[str], bool] = lambda _: False) -> list[ModuleType]:
-    """The app's modules that ``function`` can reach. The test's own lead only to what its functions name."""
+def modules_used_by(start: object, is_test: Callable[[str], bool] = lambda _: False) -> list[ModuleType]:
+    """The app's modules that a function or an object can reach. The test's own lead only to what its functions name.
+
+    This resolves the lazy imports on the way. Otherwise the first process to use one would bind its own copy of a
+    module there, which would outlive that process unnoticed.
+    """
+    while True:
+        loaded = len(sys.modules)
+        used = _modules_reached(start, is_test)
+        if len(sys.modules) == loaded:
+            return used
+
+
+def _modules_reached(start: object, is_test: Callable[[str], bool]) -> list[ModuleType]:
     modules = {name: module for name, module in [*sys.modules.items()] if _is_of_project(name, module)}
     of_app = {name: module for name, module in modules.items() if not is_test(name)}
     # After ``from api import app``, only this tells where an object of a framework has come from.
     homes = {id(value): name for name in of_app for value in [*globals_of(of_app[name]).values()] if _has_state(value)}
     seen: dict[int, object] = {}
-    pending: list[object] = [function]
+    pending: list[object] = [start]
     while pending:
         value = pending.pop()
         kind = type(value)
@@ -161,12 +175,19 @@ def modules_used_by(function: Callable[..., Any], is_test: Callable[[str], bool]
             pending += (value.__closure__, value.__defaults__, value.__kwdefaults__)
             if origin in modules:
                 for name in _names_in(value.__code__):
-                    pending += (value.__globals__.get(name), modules.get(name))
+                    pending += (_global(value.__globals__, name), modules.get(name))
         elif issubclass(kind, ModuleType):
-            pending += globals_of(value).values() if origin in modules else ()
+            names = globals_of(value) if origin in modules else {}
+            pending += [_global(names, name) for name in [*names]]
         elif origin in modules or issubclass(kind, _CONTAINERS):
             pending += gc.get_referents(value)[:VALUES_MAX]
     return [module for module in of_app.values() if id(module) in seen]
+
+
+def _global(names: dict[str, Any], name: str) -> object:
+    with suppress(Exception):  # it is no global, or its import fails, which the program meets if it uses the name
+        return resolve_global(names, name)
+    return None
 
 
 def names_used_by(function: Callable[..., Any], modules: Collection[ModuleType]) -> set[str]:
