@@ -53,7 +53,8 @@ Reading order
 5. ``execution/run.py`` takes a task over, and ``execution/attempt.py`` calls its function once.
 6. ``execution/context.py`` is what that function sees, and ``execution/step.py`` runs or replays one step.
 7. ``execution/call_order.py`` restores the order of concurrent code, and ``execution/replay_check.py`` holds a task.
-8. ``compensation.py`` runs the undos, and ``api/handle.py`` lets a program follow and control a task.
+8. ``compensation.py`` runs the undos.
+9. ``api/handle.py`` lets a program watch a task, and ``api/commands.py`` has the commands that steer it.
 """
 
 from gossamer.mesh.base.manifest import CommandEntry, Manifest

@@ -18,7 +18,8 @@ from gossamer.mesh.core.extension import UNKNOWN_MEMBERS
 from gossamer.mesh.core.membership import Member
 from gossamer.mesh.core.node import CoreNode
 from gossamer.mesh.extensions.records.rights import WRITE_RECORDS
-from gossamer.mesh.extensions.tasks.api.handle import TaskHandle, implied_question, signal_untyped
+from gossamer.mesh.extensions.tasks.api.commands import implied_question
+from gossamer.mesh.extensions.tasks.api.handle import TaskHandle, signal_untyped
 from gossamer.mesh.extensions.tasks.extension import TasksExtension
 from gossamer.mesh.extensions.tasks.journal.advice import advice_on
 from gossamer.mesh.extensions.tasks.journal.entries import Asked, StepFailed

@@ -1,7 +1,9 @@
-"""``TaskHandle``: follow, answer, pause or cancel a task from any node."""
+"""``TaskHandle`` watches a task from any node: its status, its events and its result.
+
+The handle also has the methods that steer a task. ``commands.py`` checks those commands, and builds their entries.
+"""
 
 import asyncio
-import shlex
 import weakref
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -10,7 +12,7 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, Literal, Protocol, overload
 
-from msgspec import Raw, structs
+from msgspec import Raw
 
 from gossamer.mesh.base.durations import seconds
 from gossamer.mesh.base.errors import Closed, MeshError
@@ -19,35 +21,24 @@ from gossamer.mesh.core.extension import Spawn
 from gossamer.mesh.extensions.agents.results import as_type
 from gossamer.mesh.extensions.agents.waiting import without_slot
 from gossamer.mesh.extensions.storage.errors import KeepersUnreachable, UnknownBlob, UnknownRecord
+from gossamer.mesh.extensions.tasks.api.commands import Commands, check_signal_type, encoded_answer, encoded_signal
 from gossamer.mesh.extensions.tasks.journal import values
 from gossamer.mesh.extensions.tasks.journal.advice import advice_on, failed_once
-from gossamer.mesh.extensions.tasks.journal.entries import (
-    Accepted,
-    Answered,
-    Command,
-    Requested,
-    Resolved,
-    Signaled,
-    with_stored,
-)
-from gossamer.mesh.extensions.tasks.journal.errors import NotAsked, TaskCanceled, TaskFailed, UnfitValue, UnknownTask
+from gossamer.mesh.extensions.tasks.journal.entries import Command, Requested, Signaled, with_stored
+from gossamer.mesh.extensions.tasks.journal.errors import TaskCanceled, TaskFailed, UnknownTask
 from gossamer.mesh.extensions.tasks.journal.event_cursor import EventCursor
 from gossamer.mesh.extensions.tasks.journal.head import State
 from gossamer.mesh.extensions.tasks.journal.history import History, Journals
-from gossamer.mesh.extensions.tasks.journal.inbox import QUEUED_BYTES_MAX
 from gossamer.mesh.extensions.tasks.journal.interface import Source
 from gossamer.mesh.extensions.tasks.journal.large_values import large_of, shown
-from gossamer.mesh.extensions.tasks.journal.refusals import refusal_of, reversal_refusal
+from gossamer.mesh.extensions.tasks.journal.refusals import reversal_refusal
 from gossamer.mesh.extensions.tasks.journal.status import Status, TaskEvent
-from gossamer.mesh.extensions.tasks.journal.submission import check_faithful, check_signal_name, encoded
-from gossamer.mesh.extensions.tasks.journal.wire import id_of
 from gossamer.mesh.messaging.content.part import is_parts
 
 PATIENCE_S = 30.0  # how long a caller that waits for a task keeps trying while its keepers are unreachable
 RETRY_S = 0.5  # the pause between those tries
 POLL_S = 1.0  # guess: the time to ask the keepers once, which ``result`` takes also with a shorter timeout
 LOADED_BYTES_MAX = 16 << 20  # ``status`` shows larger arguments, results and data of questions by their size
-BY_CHARS_MAX = 200
 FIRM_S = 60.0  # how long ``result`` waits for a provisional end to become firm
 RELAY_S = 2.0  # guess: how long ``answer`` waits for a parent to learn that the question of its child is closed
 
@@ -503,20 +494,12 @@ class TaskHandle[Result = Any]:
         It is refused if the task has undos, or if a ``once`` or child has handled the failure after an earlier one.
         If only steps have handled it, a warning names them: the task continues as if they had undone nothing.
         """
-        if not isinstance(from_step, str | None):
-            raise TypeError(f"`from_step` must be the name of a step, got {from_step!r:.80}")
-        status = await self._refresh()
-        # After ``resolve``, which has restarted the task already, this command would be refused.
-        if from_step is not None or not status.retry.was_resolved:
-            command = Requested("retry", self._by(by), self._tasks.new_id(), from_step=from_step)
-            await self._command(command, "to retry a task")
+        await self._commands().retry(by, from_step)
         if warning := self.known.call_records.retry_warning():
             log.warning("the task %s is retried, but %s", self.id, warning)
 
     async def _request(self, do: Literal["pause", "resume", "cancel"], by: str, *, is_forced: bool = False) -> None:
-        await self._refresh()
-        command = Requested(do, self._by(by), self._tasks.new_id(), is_forced=is_forced)
-        await self._command(command, f"to {do} a task")
+        await self._commands().request(do, by, is_forced=is_forced)
 
     async def resolve(
         self,
@@ -539,22 +522,7 @@ class TaskHandle[Result = Any]:
 
         Raises ``NotUncertain``, ``TaskOver`` or ``NoQuorum``, and ``ValueError`` for more than one choice.
         """
-        if accept:
-            if run_again or result is not None:
-                raise ValueError("accept=True continues a held task, and takes neither a result nor run_again=True")
-            await self._refresh()
-            await self._command(Accepted(self._by(by), self._tasks.new_id()), "to continue a held task")
-            return
-        if step is None:
-            raise TypeError("give the name of the `once` step to resolve, or accept=True for a held task")
-        if run_again and result is not None:
-            raise ValueError("give the step's result, or run_again=True, not both")
-        what = f"the result of the step {step!r}"
-        stored = Raw(encoded(result, what))
-        check_faithful(result, what)
-        await self.refresh()
-        command = Resolved(step, stored, run_again, self._by(by), self._tasks.new_id())
-        await self._command(command, "to resolve a step")
+        await self._commands().resolve(step, result, run_again=run_again, by=by, accept=accept)
 
     async def answer(self, value: Any, by: str = "", *, question: str | None = None, strict: bool = False) -> None:
         """Answer ``question``. When this returns, the answer is accepted.
@@ -567,35 +535,14 @@ class TaskHandle[Result = Any]:
         Raises ``AlreadyAnswered``, ``NoQuorum`` or ``NotAsked``. The last one also covers a value of the wrong type,
         a question that has timed out, and a later question that was neither read nor named.
         """
-        check_faithful(value, "the answer")
-        raw = encoded(value, "the answer")
+        raw = encoded_answer(value)
         read = self._read_question()
         status = await self.refresh()
-        question = (read or _default_question(status)) if question is None else _question_name(status, question)
-        answer = Answered(question, Raw(raw), self._by(by), self._tasks.new_id(), is_parts(value))
-        asked = status.find_question(question)
-        if asked is None:
-            raise NotAsked(self.id, f"it has not asked {question!r:.200}")
-        # The type is checked before the answer is written, because the first answer counts.
-        try:
-            given = values.decode(raw)
-            # Programs rely on a plain list or dict with any items, so checking them has to be asked for.
-            if strict or not values.is_loose_answer(asked.returns, given):
-                values.check_answer(asked.returns, given)
-        except values.ValueUnfit as wrong:
-            unfit = NotAsked(self.id, f"{question!r:.200} expects another type: {wrong}")
-            # If the question is closed, another type would not help.
-            raise refusal_of(status, answer) or unfit from None
-        if refusal_of(status, answer) is None and asked.until_ms is not None:
-            # The journal shows a timeout only once a node has recorded it, which may be long after the deadline.
-            asked_ms = asked.until_ms - asked.timeout_ms
-            now_ms = await self._tasks.now_ms(asked_ms)
-            if now_ms >= asked.until_ms:
-                raise NotAsked(self.id, f"{question!r:.200} has timed out")
+        commands = self._commands()
+        answer = commands.answer_entry(status, raw, by, question=question, read=read, is_parts=is_parts(value))
+        await commands.check_answer(status, answer, strict=strict)
+        question = answer.name
         copy = status.question_records.of_children.open.get(question)
-        if copy is None and status.origin_of(question) and (refusal := refusal_of(status, answer)):
-            # The child may have been removed since, and could not refuse it.
-            raise refusal
         await self._command(answer, "an answer")
         self._answered.add(question)
         if copy is not None:
@@ -620,52 +567,27 @@ class TaskHandle[Result = Any]:
         await self._signal(name, value, by, key)
 
     async def _signal(self, name: str, value: Any, by: str, key: str | None, readings: tuple[Any, ...] = ()) -> None:
-        check_signal_name(name)
-        if key is not None and not (isinstance(key, str) and key):
-            raise ValueError(f"the key of a signal must be a non-empty string or None, got {key!r:.80}")
-        what = f"the signal {name!r}"
-        check_faithful(value, what)
-        raw = encoded(value, what)
-        if len(raw) > QUEUED_BYTES_MAX:
-            raise UnfitValue(what, f"it has more than {QUEUED_BYTES_MAX} bytes; put it into node.blobs")
-        await self._send_signal(name, raw, by, key, tuple(encoded(reading, what) for reading in readings))
+        raw, raw_readings = encoded_signal(name, value, key, readings)
+        await self._send_signal(name, raw, by, key, raw_readings)
 
     async def _send_signal(self, name: str, raw: bytes, by: str, key: str | None, readings: tuple[bytes, ...]) -> None:
         signal = self._signal_entry(name, raw, by, key, readings)
         status = await self._refresh()
-        wait = next((wait for wait in status.awaited_signals if wait.name == name), None)
-        # Behind a queued signal it is meant for a later call, which may take another type.
-        if (
-            wait is not None
-            and not readings
-            and not any(status.inbox.named(name))
-            and signal.id not in status.commands.accepted
-        ):
-            try:
-                values.check_answer(wait.returns, values.decode(raw))
-            except values.ValueUnfit as wrong:
-                raise UnfitValue(f"the signal {name!r}", f"the task expects another type: {wrong}") from None
+        check_signal_type(status, signal)
         await self._write_signal(signal, status)
 
     async def _write_signal(self, signal: Signaled, status: Status) -> None:
-        # The journal shows a timeout only once a node has recorded it, which may be long after the deadline.
-        for wait in status.inbox.waits.values():
-            if wait.name == signal.name and wait.until_ms is not None:
-                at_ms = await self._tasks.now_ms(wait.until_ms - wait.timeout_ms)
-                signal = structs.replace(signal, at_ms=at_ms)
-                break
-        await self._command(signal, "a signal")
+        await self._commands().signal(signal, status)
 
     def _signal_entry(self, name: str, raw: bytes, by: str, key: str | None, readings: tuple[bytes, ...]) -> Signaled:
-        id = self._tasks.new_id() if key is None else id_of("signal", name, key)
-        return Signaled(name, Raw(raw), self._by(by), id, readings)
+        return self._commands().signal_entry(name, raw, by, key, readings)
 
-    def _by(self, by: str) -> str:
-        """Return who gives a command, as a text that can be stored: short, and without lone surrogates."""
-        name = str(by or self._tasks.name)
-        return name.encode(errors="replace").decode()[:BY_CHARS_MAX]
+    def _commands(self) -> Commands:
+        # Storing this would create a reference cycle, and a handle that the program drops would still be followed.
+        return Commands(self._tasks, self._refresh, self._command)
 
     async def _command(self, command: Command, what: str) -> None:
+        """Write ``command`` through the reader of this handle, and then read its effect."""
         source = self._history.source
         assert source is not None
         if refusal := reversal_refusal(self.known, command):
@@ -705,41 +627,6 @@ async def cancel_for_parent(task: TaskHandle, by: str, *, is_resumable: bool) ->
     """Cancel a child because its parent ends. See ``Requested`` for ``is_resumable``."""
     await task.refresh()
     await task._command(Requested("cancel", by, task._tasks.new_id(), is_resumable=is_resumable), "to cancel a task")
-
-
-def _question_name(status: Status, question: str) -> str:
-    """Return the name of the question that has this name or text."""
-    for asked in status.asking:
-        # The late answer to a question of this task must not go to a child that asks the same.
-        is_shadowed = question in status.question_records.own and status.origin_of(asked.name) is not None
-        if asked.text == question and not is_shadowed:
-            return asked.name
-    return question
-
-
-def implied_question(status: Status) -> str | None:
-    """Return the only question that an answer fits if nothing shows which one its sender has seen: the task's first.
-
-    After that one, the answer may be late or repeated. Returns None if the task and a child have both asked, since
-    their order is not recorded.
-    """
-    records = status.question_records
-    return None if records.own and records.of_children else next(iter(records.own or records.of_children), None)
-
-
-def _default_question(status: Status) -> str:
-    asked = status.next_question
-    if asked is not None and asked.name != implied_question(status):
-        raise NotAsked(
-            status.id,
-            f"it names no question, and may be meant for another one. To answer {asked.text or asked.name!r:.200}, "
-            f"pass `question={asked.name!r}`, or in a shell `--question {shlex.quote(asked.name)}`",
-        )
-    # If all are closed, the refusal of the last one reports who has answered it, or that its time is over.
-    names = [*(status.question_records.own or status.question_records.of_children)]
-    if not names:
-        raise NotAsked(status.id)
-    return names[-1] if asked is None else asked.name
 
 
 async def _take_events(pending: list[TaskEvent], after: int, source: Source) -> list[TaskEvent]:

@@ -8,7 +8,8 @@ from contextlib import suppress
 from hashlib import blake2b
 
 from gossamer.mesh.base.errors import MeshError
-from gossamer.mesh.extensions.tasks.api.handle import TaskHandle, implied_question
+from gossamer.mesh.extensions.tasks.api.commands import implied_question
+from gossamer.mesh.extensions.tasks.api.handle import TaskHandle
 
 NOTED_MAX = 500  # questions of one task, which take half the space for notes; later ones count as shown
 
