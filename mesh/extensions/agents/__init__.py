@@ -1,8 +1,8 @@
 """Agents: groups of functions that other nodes find by capability, and call.
 
 Programs define agents with ``agent``. ``directory`` lists the providers (the agents that offer a capability),
-``provider_choice`` ranks them, ``caller`` sends calls and ``runner`` answers them. ``extension`` attaches them to a
-node.
+``chooser`` picks one for each call, ``caller`` sends calls and ``runner`` answers them. ``extension`` attaches them to
+a node.
 """
 
 from gossamer.mesh.base.manifest import CommandEntry, Manifest

@@ -38,8 +38,14 @@ WRITE_AGAIN_S = 1.0  # delay before this node rewrites its record after another 
 log = logging.getLogger("gossamer.agents")
 
 Offer = tuple[NodeId, AgentEntry, Capability]
+Key = tuple[NodeId, str]  # a provider: its node, and the agent there
 
 _node_of = lru_cache(4096)(NodeId.parse)
+
+
+def key_of(offer: Offer) -> Key:
+    """Return the provider that makes ``offer``."""
+    return offer[0], f"{offer[1].namespace}/{offer[1].name}"
 
 
 def _named_offer(node: NodeId, entry: AgentEntry, function: str) -> Offer:

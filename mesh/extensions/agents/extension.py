@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from gossamer.mesh.extensions.agents.agent import Agent
     from gossamer.mesh.extensions.agents.call import Observers
-    from gossamer.mesh.extensions.agents.caller import Selector
+    from gossamer.mesh.extensions.agents.chooser import Selector
     from gossamer.mesh.extensions.agents.host import Host, TaskRunner
     from gossamer.mesh.extensions.agents.job_versions import Pushes
     from gossamer.mesh.extensions.agents.records import AgentRecord
@@ -171,7 +171,7 @@ class AgentsExtension(Extension):
 
     def explain(self, capability: str, **selected: Any) -> builtins.list[dict[str, Any]]:
         self.context.within(selected.get("namespace", "default"))
-        return self.host.caller.explain(_selector(capability, **selected))
+        return self.host.caller.chooser.explain(_selector(capability, **selected))
 
 
 def matching(
@@ -189,7 +189,7 @@ def matching(
 
 
 def _selector(capability: str, **selected: Any) -> Selector:
-    from gossamer.mesh.extensions.agents.caller import Selector
+    from gossamer.mesh.extensions.agents.chooser import Selector
 
     if callable(capability):
         raise TypeError(

@@ -20,12 +20,13 @@ from gossamer.mesh.base.retry_hints import LATE, NO_MODULE, hint_of, rate_limit_
 from gossamer.mesh.base.tracebacks import TRACEBACK_HEADING
 from gossamer.mesh.core.extension import Context
 from gossamer.mesh.extensions.agents.call_window import CallWindow
-from gossamer.mesh.extensions.agents.caller import Caller, Key, Selector, is_unavailable, key_of
+from gossamer.mesh.extensions.agents.caller import Caller, is_unavailable
+from gossamer.mesh.extensions.agents.chooser import Selector
 from gossamer.mesh.extensions.agents.crashes import Crashes, Process
-from gossamer.mesh.extensions.agents.directory import Directory, Offer
+from gossamer.mesh.extensions.agents.directory import Directory, Key, Offer, key_of
 from gossamer.mesh.extensions.agents.errors import NoProvider, ProvidersBusy, UnexpectedResult
 from gossamer.mesh.extensions.agents.job_versions import JobVersions, Pushes
-from gossamer.mesh.extensions.agents.provider_choice import LIMIT_USUAL
+from gossamer.mesh.extensions.agents.load_balancer import LIMIT_USUAL
 from gossamer.mesh.extensions.agents.records import version_label
 from gossamer.mesh.extensions.agents.reserved_slots import JobCalls
 from gossamer.mesh.extensions.agents.results import as_type, split_batch
@@ -137,7 +138,7 @@ class ParallelMap:
         self._selector = selector
         self._code: JobVersions | None = None
         if pushes is not None:
-            self._code = JobVersions(context, pushes, partial(caller.usable, selector), self._on_accepted)
+            self._code = JobVersions(context, pushes, partial(caller.chooser.usable, selector), self._on_accepted)
             self._selector = replace(selector, folder_versions=self._code.accepted)
         self._items = items
         self._is_batched = batch is not None
@@ -179,7 +180,7 @@ class ParallelMap:
         self._progress_at = asyncio.get_running_loop().time()
         unwatch_agents = self._directory.watchers.add(self._changed.set)
         unwatch_members = self._context.on_members(self._changed.set)
-        self._caller.jobs.add(self._can_spare)
+        self._caller.chooser.jobs.add(self._can_spare)
         try:
             async with asyncio.TaskGroup() as group:
                 await self._supervise(group)
@@ -194,7 +195,7 @@ class ParallelMap:
             vars(error)["results"] = dict(sorted(self._results.items()))
             raise error from None
         finally:
-            self._caller.jobs.remove(self._can_spare)
+            self._caller.chooser.jobs.remove(self._can_spare)
             unwatch_agents()
             unwatch_members()
             self._warn_of_mixed_versions()
@@ -207,7 +208,7 @@ class ParallelMap:
             self._changed.clear()
             if self._code is not None:
                 self._code.on_providers(group)
-            self._slots = min(self._window.size, _total_slots(self._caller.usable(self._selector)))
+            self._slots = min(self._window.size, _total_slots(self._caller.chooser.usable(self._selector)))
             senders = [sender for sender in senders if not sender.done()]
             waiting = len(self._starts) + len(self._returned) + len(self._limited)
             for _ in range(min(waiting, self._slots - self._senders)):
@@ -240,7 +241,7 @@ class ParallelMap:
     def _take(self) -> _Batch | None:
         for batch in self._returned:
             # One that has failed somewhere cannot use every slot, and must not hold up those that can.
-            if not batch.failed_at or any(map(batch.allows, self._caller.usable(self._selector))):
+            if not batch.failed_at or any(map(batch.allows, self._caller.chooser.usable(self._selector))):
                 self._returned.remove(batch)
                 return batch
         if not self._starts:
@@ -328,7 +329,7 @@ class ParallelMap:
         self._progress_at = asyncio.get_running_loop().time()
         self._calls.on_served(self._progress_at)
         if batch.offer is not None:
-            self._caller.balancer.on_job_result(key_of(batch.offer), self._progress_at)
+            self._caller.chooser.balancer.on_job_result(key_of(batch.offer), self._progress_at)
             size = self._window.size
             self._window.on_result(key_of(batch.offer))
             if size <= self._slots and size < self._window.size:
@@ -354,7 +355,7 @@ class ParallelMap:
             if not _is_refusal(error):
                 batch.limit_error = error
                 batch.on_rate_limit(pause_s)
-            providers = map(key_of, self._caller.usable(self._selector))
+            providers = map(key_of, self._caller.chooser.usable(self._selector))
             self._window.narrow(providers, under_way=sum(map(len, self._in_flight.values())))
             self._slots = min(self._slots, self._window.size)
             return self._may_wait(is_busy=True)
@@ -388,7 +389,9 @@ class ParallelMap:
             return True
         wait_s = math.inf if self._timeout is None else self._timeout
         now = asyncio.get_running_loop().time()
-        served_at = self._caller.balancer.last_job_progress(map(key_of, self._caller.usable(self._selector)))
+        served_at = self._caller.chooser.balancer.last_job_progress(
+            map(key_of, self._caller.chooser.usable(self._selector))
+        )
         if served_at > self._progress_at:
             # Its providers work for another job, and this one's turn will come.
             self._has_begun = True
@@ -463,11 +466,11 @@ class ParallelMap:
 
     def _untried(self, batch: _Batch) -> set[Key]:
         """Return the reachable providers at which ``batch`` has not failed."""
-        return {*map(key_of, self._caller.usable(self._selector))} - batch.failed_at.keys()
+        return {*map(key_of, self._caller.chooser.usable(self._selector))} - batch.failed_at.keys()
 
     def _has_other_provider(self, batch: _Batch) -> bool:
         """Whether ``batch`` has not timed out at some provider yet. One that is absent now may return."""
-        providers = {*map(key_of, self._caller.usable(self._selector)), *self._in_flight}
+        providers = {*map(key_of, self._caller.chooser.usable(self._selector)), *self._in_flight}
         return not providers.issubset(batch.failed_at)
 
     def _warn_of_mixed_versions(self) -> None:

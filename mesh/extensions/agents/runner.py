@@ -26,10 +26,10 @@ from gossamer.mesh.extensions.agents.errors import RetryAfter
 from gossamer.mesh.extensions.agents.hooks import call_hook
 from gossamer.mesh.extensions.agents.job_activity import Job, JobActivity
 from gossamer.mesh.extensions.agents.large_values import as_message, fetch_arguments, send_result, within_limit
+from gossamer.mesh.extensions.agents.load_balancer import LIMIT_USUAL
 from gossamer.mesh.extensions.agents.metrics import CallMetrics
 from gossamer.mesh.extensions.agents.open_calls import OpenCalls
 from gossamer.mesh.extensions.agents.parameters import ArgumentsRefused
-from gossamer.mesh.extensions.agents.provider_choice import LIMIT_USUAL
 from gossamer.mesh.extensions.agents.records import AgentEntry, may_call
 from gossamer.mesh.extensions.agents.reserved_slots import RESERVED_S
 from gossamer.mesh.extensions.agents.results import marked

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from gossamer import Agent, HandlerFailed, ProvidersBusy, TaskContext, TaskFailed
 from gossamer.blocking import BlockingTaskContext
 from gossamer.mesh.extensions.agents.breakers import Breakers
-from gossamer.mesh.extensions.agents.provider_choice import SECOND, LoadBalancer, Provider
+from gossamer.mesh.extensions.agents.load_balancer import SECOND, LoadBalancer, Provider
 from gossamer.sim import World
 
 

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossamer import Agent, Node, NodeConfig, ScoreWeights
-from gossamer.mesh.extensions.agents.provider_choice import SECOND, LoadBalancer, Provider
+from gossamer.mesh.extensions.agents.load_balancer import SECOND, LoadBalancer, Provider
 from gossamer.sim import World
 
 
