@@ -23,7 +23,7 @@ class SqlAnswer:
     seen: list[str] | None = None  # a request with this waits for the next result
     unfit: dict[str, int] = field(default_factory=dict)  # the rows with a NULL for an unfit cell, by table
     unchecked: list[str] = field(default_factory=list)  # the tables whose model has rules that the member lacks
-    fields_read: dict[str, list[str]] | None = None  # by table; a member of 0.8 omits them
+    fields_read: dict[str, list[str]] = field(default_factory=dict)  # by table
     why_empty: str | None = None  # a warning about a private space whose other members are offline
 
     def take(self, item: dict[str, Any] | bytes | None) -> None:
@@ -34,9 +34,9 @@ class SqlAnswer:
             self.columns = item["columns"]
             self.rows = []
             self.seen = item["seen"]
-            self.unfit = item["left_out"]  # a member of 0.8 leaves these rows out
+            self.unfit = item["left_out"]
             self.unchecked = item["unchecked"]
-            self.fields_read = item.get("fields_read")
+            self.fields_read = item["fields_read"]
             self.why_empty = item.get("why_empty")
 
     def warnings(self) -> Iterator[tuple[tuple[str, str], str]]:

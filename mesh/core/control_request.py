@@ -46,7 +46,6 @@ class ControlRequest(msgspec.Struct, frozen=True, tag_field="do", kw_only=True):
     - ``repeatable``: if its member fails, a client may send it unchanged to another one. A stream starts again.
     - ``delays_stop``: a node that stops lets it finish.
     - ``delays_takeover``: it is long but ends by itself, so the host of a shared directory finishes it for a command.
-    - ``is_new``: some members may lack it, so a client then tries another member.
     """
 
     for_clients: ClassVar[bool] = False
@@ -54,7 +53,6 @@ class ControlRequest(msgspec.Struct, frozen=True, tag_field="do", kw_only=True):
     repeatable: ClassVar[bool] = False
     delays_stop: ClassVar[bool] = False
     delays_takeover: ClassVar[bool] = False
-    is_new: ClassVar[bool] = False
 
     async def need(self, node: CoreNode) -> Need:
         """The right that the caller needs."""

@@ -156,7 +156,8 @@ class NodeCalls:
             raise TryAgain("the transaction has lost its turn, since its client was stopped")
         connection = self._client._connection()
         await connection.watches_begun()
-        request = CommitDeclared(held.turn.token, changeset, table=Target(self._space, CATALOG, _CATALOG_OUTLINE))
+        catalog = Target(self._space, CATALOG, _CATALOG_OUTLINE, opened_strict=None)
+        request = CommitDeclared(held.turn.token, changeset, table=catalog)
         self._is_settled = False
         await send_write(connection, self._client._tables, request, "commit")
         self._is_settled = True

@@ -15,8 +15,6 @@ import pytest
 from gossamer import Duplicate, InvalidValue
 from gossamer.crdt import Document, Text
 from gossamer.crdt.tables.api import unique
-from gossamer.mesh.control.server import dispatch
-from gossamer.mesh.core.control_request import NoSuchRequest
 from gossamer.sim import World
 from tests import inside
 from tests.mesh.control.test_client import connect
@@ -393,13 +391,3 @@ def test_a_large_group_reaches_a_client_whole(world):
     assert world.run_in(host, host.node.duplicates()) == []
     host.node.table("users", User, unique="email")
     assert [group.ids for group in world.run_in(host, host.node.duplicates())] == [tuple(same)]
-
-
-def test_a_member_that_cannot_check_writes_nothing(world, monkeypatch):
-    monkeypatch.setattr(dispatch, "CORE", tuple(it for it in dispatch.CORE if not it.endswith("unique_requests")))
-    (member,) = start(world, 1, lambda agent: None)
-    host = connect(world, member)
-    users = host.node.table("users", User, unique="email")
-    with pytest.raises(NoSuchRequest, match="upgrade the member"):
-        world.run_in(host, users.put("ann", User("a")))
-    assert world.run_in(host, users.count()) == 0

@@ -151,8 +151,10 @@ class BlockTable[Record](TableReads[Record]):
         # Staging reads the stored records first, which is quick only for a few, and only from the directory.
         is_quick = len(writes) <= READ_AT_ONCE_MAX and not block.transaction.is_leased
         if is_quick or table._reads_before_writes or self._constraints:
-            return await self._write_in(block, writes) is not None
-        return await block.defer(self._space, [TableWrite(table, write) for write in writes])
+            await self._write_in(block, writes)
+        else:
+            await block.defer(self._space, [TableWrite(table, write) for write in writes])
+        return True
 
     def _try_out(self, plains: dict[str, Value]) -> None:
         """Raise ``InvalidValue`` for a record that the commit would refuse, so that the block can continue without."""
@@ -161,9 +163,9 @@ class BlockTable[Record](TableReads[Record]):
             for id, plain in plains.items():
                 rows.try_out(id, plain)
 
-    async def _write_in(self, block: Block, writes: Sequence[BlockWrite]) -> list[Step] | None:
-        async with block.writing(self._space) as has_turn:
-            return await self._stage(block, writes) if has_turn else None
+    async def _write_in(self, block: Block, writes: Sequence[BlockWrite]) -> list[Step]:
+        async with block.writing(self._space):
+            return await self._stage(block, writes)
 
     async def _delete_in_block(self, id: str) -> Step | None:
         if not may_be_id(id):
@@ -176,9 +178,7 @@ class BlockTable[Record](TableReads[Record]):
         block = block_for_write(self._memory)
         if block is None:
             return None
-        async with block.writing(self._space) as has_turn:
-            if not has_turn:
-                return None
+        async with block.writing(self._space):
             id = await block.transaction.new_id()
             self._try_out({id: plain})
             await self._stage(block, [BatchPut(0, id, plain)])
@@ -186,9 +186,9 @@ class BlockTable[Record](TableReads[Record]):
 
     async def _change_in_block(self, write: BlockWrite) -> RecordChange[Record] | None:
         block = block_for_write(self._memory)
-        steps = None if block is None else await self._write_in(block, [write])
-        if block is None or steps is None:
+        if block is None:
             return None
+        steps = await self._write_in(block, [write])
         assert block.transaction.turn is not None
         change = PlainChange(write.id, steps[0].before, steps[0].after, block.transaction.turn.member, local=True)
         return record_change(self._model, change)
@@ -197,11 +197,10 @@ class BlockTable[Record](TableReads[Record]):
         block = block_for_write(self._memory)
         if block is None:
             return False
-        async with block.writing(self._space) as has_turn:
-            if has_turn:
-                rows = await self._query(self._reader.ids, None, WRITES_MAX + 1)
-                await self._stage(block, [BatchDelete(0, id) for id in rows.ids()])
-            return has_turn
+        async with block.writing(self._space):
+            rows = await self._query(self._reader.ids, None, WRITES_MAX + 1)
+            await self._stage(block, [BatchDelete(0, id) for id in rows.ids()])
+        return True
 
     async def _stage(self, block: Block, writes: Sequence[BlockWrite]) -> list[Step]:
         table = cast("ClientTable[Record]", self)
@@ -209,9 +208,5 @@ class BlockTable[Record](TableReads[Record]):
 
     async def _refuse_in_block(self, method: str) -> None:
         """For a write that cannot be part of a transaction. It would wait for the turn of its own caller."""
-        block = block_for_write(self._memory)
-        if block is None:
-            return
-        async with block.writing(self._space) as has_turn:
-            if has_turn:
-                raise Misuse(f"{method}() is not possible inside a transaction, edit or batch: call it after the block")
+        if block_for_write(self._memory) is not None:
+            raise Misuse(f"{method}() is not possible inside a transaction, edit or batch: call it after the block")

@@ -14,6 +14,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
+from enum import IntEnum, auto
 from typing import Any
 
 from gossamer.crdt.tables.searches import NotCurrent
@@ -86,8 +87,17 @@ def outside_blocks() -> Iterator[None]:
         _INNERMOST.reset(token)
 
 
+class Phase(IntEnum):
+    """How far a block has come. Its phase only advances, and a block that fails may skip ``CLOSING``."""
+
+    OPEN = auto()  # it takes new calls
+    CLOSING = auto()  # it commits or fails. The calls that have begun may finish
+    ENDED = auto()  # those calls fail too. It may still hold steps and locks, if Ctrl-C has interrupted ``_abandon``
+    RELEASED = auto()  # it holds nothing
+
+
 class Block:
-    """One block. Without a ``space`` it is a batch. Unless it ``needs_turn``, it also works with a member of 0.8.
+    """One block. Without a ``space`` it is a batch.
 
     Its coroutines run on the event loop of the client. Only the thread that has opened the outermost block may start
     them itself (``caller_thread``). That thread waits while a block of its own fails, and a block of another thread
@@ -98,28 +108,32 @@ class Block:
 
     transaction: Transaction  # once it has begun
 
-    def __init__(
-        self, connection: Callable[[], Connection], memory: TableMemory, space: str | None, needs_turn: bool = False
-    ) -> None:
+    def __init__(self, connection: Callable[[], Connection], memory: TableMemory, space: str | None) -> None:
         self.outer: Block | None = None  # the block around it, of any client
-        # It ``is_open`` for new calls until its end begins. Those that have begun may finish until it ``_has_ended``.
-        self.is_open = True
-        self._has_ended = False
+        self.phase = Phase.OPEN  # only ``_advance`` changes it
         self.has_failed = False  # only the tasks that it has started can see this
         self.noted: deque[TableWrite] = deque()  # by the methods of a batch, which cannot wait
         self._connection = connection
         self._memory = memory
         self._space = space
-        self._needs_turn = needs_turn
         self._process = os.getpid()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread = threading.get_ident()  # of the outermost block
         self._lock = TicketLock()
         self._ticket: Ticket | None = None  # for the lock of the block around it
-        self._is_released = False  # whether ``_abandon`` has run to its end
         self._parent: Block | None = None  # the block around it in its transaction, while it holds that one's lock
         self._start: int | None = None  # the index of its first step, while an exception would undo them
         self._own: Transaction | None = None  # if it is the outermost block
+
+    def _advance(self, phase: Phase) -> None:
+        # No call may come between these two lines: both the caller's thread and the loop advance the phase.
+        if phase > self.phase:
+            self.phase = phase
+
+    @property
+    def is_open(self) -> bool:
+        """Whether it takes new calls."""
+        return self.phase is Phase.OPEN
 
     def includes(self, memory: TableMemory) -> bool:
         """Whether the calls of the client with ``memory`` are part of this block."""
@@ -127,7 +141,7 @@ class Block:
 
     def is_of(self, memory: TableMemory) -> bool:
         """Like ``includes``, also after its end."""
-        if self.transaction.is_refused or self._process != os.getpid():
+        if self._process != os.getpid():
             return False
         if memory is self._memory:
             return True
@@ -165,7 +179,7 @@ class Block:
                 raise
             except BaseException:
                 self._fail()
-                if not self._is_released and self._process == os.getpid():
+                if self.phase < Phase.RELEASED and self._process == os.getpid():
                     with suppress(Closed):
                         do(self._end)
                 raise
@@ -182,17 +196,17 @@ class Block:
         _INNERMOST.set(self)
 
     def _fail(self) -> None:
-        self.is_open = False
+        self._advance(Phase.CLOSING)
         if _INNERMOST.get() is self:  # else the context of its own caller may keep it, and must still be able to write
             _INNERMOST.set(self.outer)
             self.has_failed = True
 
     def _leave(self) -> None:
         """End it from any thread, without waiting."""
-        self.is_open = False
+        self._advance(Phase.CLOSING)
         if _INNERMOST.get() is self:
             _INNERMOST.set(self.outer)
-        if self._loop is None or self._is_released or self._process != os.getpid():
+        if self._loop is None or self.phase is Phase.RELEASED or self._process != os.getpid():
             return
         if self._loop is asyncio._get_running_loop():
             self._abandon()
@@ -208,18 +222,18 @@ class Block:
             if not self.is_open:
                 return
             parent = block_for_write(self._memory)
-            if parent is not None and await self._begin_inside(parent):
+            if parent is not None:
+                await self._begin_inside(parent)
                 return
             self.transaction = self._own = Transaction(self._connection(), self._memory)
             if self._space is not None:
                 self.transaction.write_in(self._space)
-                await self.transaction.take_turn(is_required=self._needs_turn)
+                await self.transaction.take_turn()
         except BaseException:
             self._abandon()
             raise
 
-    async def _begin_inside(self, parent: Block) -> bool:
-        """Returns False if ``parent`` turns out to have no turn."""
+    async def _begin_inside(self, parent: Block) -> None:
         self._thread = parent._thread
         ticket = self._ticket = parent._lock.ticket()
         await parent._acquire(ticket)
@@ -229,16 +243,11 @@ class Block:
             transaction.write_in(self._space)
         if self._space is not None or parent.noted:
             await parent._settle()
-        if transaction.is_refused:
-            self._parent = None
-            ticket.release()
-            return False
         self._start = len(transaction.steps)
-        return True
 
     async def _commit(self) -> None:
         self.check_process()
-        self.is_open = False
+        self._advance(Phase.CLOSING)
         transaction = self.transaction
         async with self._exclusive():
             if self._parent is None and (transaction.turn is None or not transaction.steps):
@@ -249,8 +258,6 @@ class Block:
             if self._parent is None:
                 with outside_blocks():
                     await transaction.commit()
-            elif transaction.is_refused:
-                self._parent.noted += self.noted
         self._start = None
         await self._end()
 
@@ -262,8 +269,7 @@ class Block:
 
     def _abandon(self) -> None:
         """Undo the steps that it has not passed on, and release what it holds. After Ctrl-C it is called again."""
-        self.is_open = False
-        self._has_ended = True
+        self._advance(Phase.ENDED)
         parent, self._parent = self._parent, None
         if parent is not None and self._start is not None and parent._is_running():
             parent.transaction.undo(self._start)
@@ -271,7 +277,7 @@ class Block:
             self._ticket.release()
         if self._own is not None:
             self._own.release()
-        self._is_released = True
+        self._advance(Phase.RELEASED)
 
     def note(self, write: TableWrite) -> None:
         """Add a write for a batch. If the caller is in a block inside this one, an exception there undoes it."""
@@ -285,7 +291,7 @@ class Block:
         block.noted.append(write)
 
     def _is_running(self) -> bool:
-        return not self._has_ended and (self._parent is None or self._parent._is_running())
+        return self.phase < Phase.ENDED and (self._parent is None or self._parent._is_running())
 
     def _check_running(self) -> None:
         if not self._is_running():
@@ -313,25 +319,23 @@ class Block:
         return not _IS_WRITING.get()
 
     @asynccontextmanager
-    async def writing(self, space: str) -> AsyncIterator[bool]:
-        """Enclose the calls of ``stage``. It yields False if the member is of 0.8: the write is then a plain one."""
+    async def writing(self, space: str) -> AsyncIterator[None]:
+        """Enclose the calls of ``stage``."""
         async with self._exclusive():
             self.transaction.write_in(space)
             await self._settle()
             with _Writing():
-                yield not self.transaction.is_refused
+                yield
 
-    async def defer(self, space: str, writes: Sequence[TableWrite]) -> bool:
-        """Note writes that cannot fail, so that only a later read has to stage them. Returns False like ``writing``."""
+    async def defer(self, space: str, writes: Sequence[TableWrite]) -> None:
+        """Note writes that cannot fail, so that only a later read has to stage them."""
         async with self._exclusive():
             transaction = self.transaction
             transaction.write_in(space)
             await transaction.take_turn()
             self._check_running()
-            if not transaction.is_refused:
-                transaction.check_room(len(self.noted) + len(writes))
-                self.noted += writes
-            return not transaction.is_refused
+            transaction.check_room(len(self.noted) + len(writes))
+            self.noted += writes
 
     async def stage(self, writes: Sequence[TableWrite]) -> list[Step]:
         start = len(self.transaction.steps)
@@ -346,7 +350,7 @@ class Block:
         """Take the turn, and stage what a batch has noted. A write that fails stays noted, and so fails its block."""
         await self.transaction.take_turn()
         self._check_running()
-        if self.noted and not self.transaction.is_refused:
+        if self.noted:
             if self.is_open:
                 await to_loop()  # where Ctrl-C cannot leave them both staged and noted, for a block that continues
             writes = [*self.noted]

@@ -27,9 +27,7 @@ async def edit[Record](table: ClientTable[Record], id: str) -> AsyncIterator[Rec
     async with block.running():
         copy = _Copy(table, id, await table._read_for_edit(block, id))
         yield copy.record
-        write = copy.write()
-        if not _note(block, table, write):
-            await table._save_edit_without_turn(write)
+        block.note(TableWrite(table, copy.write()))
 
 
 @contextmanager
@@ -40,17 +38,7 @@ def blocking_edit[Record](table: ClientTable[Record], id: str, do: Callable[...,
         copy = _Copy(table, id, do(table._read_for_edit, block, id))
         yield copy.record
         block.check_process()
-        write = copy.write()
-        if not _note(block, table, write):
-            do(table._save_edit_without_turn, write)
-
-
-def _note(block: Block, table: ClientTable[Any], write: BatchEdit | BatchSave) -> bool:
-    """Leave ``write`` to the end of the block, which rehearses it only if a read may follow."""
-    if block.transaction.is_refused:
-        return False
-    block.note(TableWrite(table, write))
-    return True
+        block.note(TableWrite(table, copy.write()))
 
 
 def _block_for(table: ClientTable[Any], id: object) -> Block:

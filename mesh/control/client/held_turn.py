@@ -15,7 +15,6 @@ from gossamer.mesh.control.requests.table_requests import WAIT_MAX_S
 from gossamer.mesh.control.requests.turn_requests import BeginTurn, HoldTurn, RenewTurn, Turn
 from gossamer.mesh.control.session import Channel, Lost
 from gossamer.mesh.control.turns.turn_lock import TurnClaim, TurnLock, busy_error
-from gossamer.mesh.core.control_request import NoSuchRequest
 from gossamer.transport.tasks import start_later
 
 RENEW_S = 1.0  # between two renewals of a lease
@@ -24,23 +23,21 @@ type LatestWrite = Callable[[], tuple[str, int] | None]
 
 
 def held_turn(
-    connection: Connection, space: str, after: LatestWrite, is_required: bool, may_continue: bool = False
+    connection: Connection, space: str, after: LatestWrite, may_continue: bool = False
 ) -> LockedTurn | LeasedTurn:
     """Return a turn of ``space``, which the caller has to release. It also ends with its connection.
 
-    ``after`` returns the client's latest write. Unless the turn ``is_required``, a member of 0.8 may refuse it.
+    ``after`` returns the client's latest write.
     With ``may_continue`` it may begin without a request, so the caller must itself check that its reads are current.
     """
     lock = connection.turn_lock(space)
     if lock is None:
-        return LeasedTurn(connection, space, after, is_required)
+        return LeasedTurn(connection, space, after)
     return LockedTurn(connection, space, after, lock, may_continue)
 
 
 class LockedTurn:
     """A turn whose file the client locks itself. It may be used in a caller's thread (``caller_thread``)."""
-
-    is_refused = False
 
     def __init__(
         self, connection: Connection, space: str, after: LatestWrite, lock: TurnLock, may_continue: bool = False
@@ -118,13 +115,11 @@ class LockedTurn:
 class LeasedTurn:
     """A turn that the member holds for as long as a task of the client reads its stream."""
 
-    def __init__(self, connection: Connection, space: str, after: LatestWrite, is_required: bool) -> None:
+    def __init__(self, connection: Connection, space: str, after: LatestWrite) -> None:
         self.turn: Turn | None = None  # once it has begun
-        self.is_refused = False
         self._connection = connection
         self._space = space
         self._after = after
-        self._is_required = is_required
         self._channel: Channel | None = None
         self._renewed_at = asyncio.get_running_loop().time()
         self._renewal: asyncio.Task[None] | None = None  # the latest of ``keep_soon``
@@ -134,9 +129,9 @@ class LeasedTurn:
         self._task.add_done_callback(lambda _: self._is_decided.set())
 
     async def begun(self) -> None:
-        """Wait until it has begun, or was refused. Raises ``TimeoutError``, and the errors of a request."""
+        """Wait until it has begun. Raises ``TimeoutError``, and the errors of a request."""
         await self._is_decided.wait()
-        if self.turn is None and not self.is_refused:
+        if self.turn is None:
             raise self._error
 
     @property
@@ -203,19 +198,13 @@ class LeasedTurn:
         while True:
             with attempt:
                 try:
-                    request = (_RequiredTurn if self._is_required else HoldTurn)(
-                        space=self._space, after=self._after(), wait_s=wait_s
-                    )
+                    request = HoldTurn(space=self._space, after=self._after(), wait_s=wait_s)
                     async with connection.open(request) as channel:
                         self.turn = msgspec.convert(await anext(channel), Turn)
                         self._is_decided.set()
                         self._channel = channel
                         with suppress(Lost):
                             await anext(channel, None)
-                except NoSuchRequest:
-                    if self._is_required:
-                        raise
-                    self.is_refused = True
                 except Lost:
                     raise Lost(was_sent=False) from None  # a turn that has ended has had no effect
                 return
@@ -223,9 +212,3 @@ class LeasedTurn:
 
 def _ended() -> Closed:
     return Closed("this transaction", "its block or its client has ended")
-
-
-class _RequiredTurn(HoldTurn, frozen=True, tag="turn-hold"):
-    """The same request, for which the client leaves a member that lacks it."""
-
-    is_new = True

@@ -12,7 +12,7 @@ from gossamer.crdt.tables.listing import NO_ROWS, Listing, Row, pack_record, unp
 from gossamer.crdt.tables.model import stored_form
 from gossamer.crdt.tables.outlined_model import OutlinedModel
 from gossamer.crdt.tables.query import Range
-from gossamer.crdt.tables.searches import START, Changes, Fetch, Found, Search, Steps
+from gossamer.crdt.tables.searches import Changes, Fetch, Found, Search, Steps
 from gossamer.mesh.control.client.connection import Connection
 from gossamer.mesh.control.requests.table_read_requests import GetRecords, Scan, Select
 from gossamer.mesh.control.requests.table_requests import Target
@@ -40,7 +40,7 @@ class MemberReads:
                     answer = await self._fetch(ids)
                 case Changes(since):
                     response = await self._connection.ask(Select(table=self._target(), limit=0, changed_since=since))
-                    position, changed = response.get("changes", (START, None))
+                    position, changed = response["changes"]
                     answer = (tuple(position), changed)
 
     async def _fetch(self, ids: Sequence[str]) -> Listing:
@@ -55,12 +55,10 @@ class MemberReads:
         answer = await self._connection.ask(Select(table=self._target(), **fields))
         if answer.get("is_large"):
             found = await self._scan(Scan(table=self._target(), **fields))
-        elif "skipped" in answer:
+        else:
             result = Listing(answer["result"]) if fields["result"] == "records" else answer["result"]
             found = Found(result, Listing(answer["doubtful"]), answer["skipped"], answer["changed"])
             found.rewritten = answer["rewritten"]
-        else:
-            found = await self._from_earlier_member(search, fields, answer)
         if type(found.result) is bytes:  # a sum beyond 64 bits
             found.result = unpack_record(found.result)
         elif search.summed is not None and type(found.result) is str:
@@ -121,29 +119,6 @@ class MemberReads:
                     name, rows = item
                     getattr(found, name).add(rows)
         return found
-
-    async def _from_earlier_member(self, search: Search, fields: dict[str, Any], answer: dict[str, Any]) -> Found:
-        """A member of 0.8 skips and excludes nothing, and each record with an unfit field is doubtful to it."""
-        may_count_twice = fields["result"] != "records" and answer["doubtful"]  # those that only lack a field
-        is_complete = not (fields["is_partial"] or search.without or search.after is not None or may_count_twice)
-        if not is_complete:
-            request = Select(table=self._target(), equal=fields["equal"], ranges=fields["ranges"])
-            answer = await self._connection.ask(request)
-        if fields["result"] == "records" and not search.query.fields and not fields["is_partial"]:
-            # A caller that checks fields decides the doubtful records, which must then not use up the limit.
-            stored = answer["result"] if search.checked else answer["result"] | answer["doubtful"]
-            kept = stored.keys() - search.without
-            ids = sorted(
-                (id for id in kept if search.after is None or id > search.after), reverse=fields["is_descending"]
-            )
-            rows = _packed({id: stored[id] for id in ids[: search.query.end]})
-            result = Listing((id,) for id, _ in rows) if search.result == "ids" else Listing(rows)
-            return Found(result, Listing(_packed(answer["doubtful"])))
-        if is_complete:
-            result = Listing(_packed(answer["result"])) if fields["result"] == "records" else answer["result"]
-            return Found(result, Listing(_packed(answer["doubtful"])))
-        nothing = NO_ROWS if fields["result"] == "records" else 0
-        return Found(nothing, Listing(_packed(answer["result"] | answer["doubtful"])))
 
 
 def _packed(plains: Mapping[str, Value]) -> list[Row]:

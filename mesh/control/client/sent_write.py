@@ -8,7 +8,6 @@ from gossamer.mesh.base.errors import AnswerLost
 from gossamer.mesh.control.client.connection import Connection, member_of
 from gossamer.mesh.control.client.table_memory import TableMemory
 from gossamer.mesh.control.requests.table_requests import UNKNOWN_OUTCOME, TableWrite
-from gossamer.mesh.control.requests.unique_requests import UniqueWrite
 from gossamer.mesh.control.session import Lost
 
 
@@ -32,7 +31,7 @@ async def _send_once(connection: Connection, request: TableWrite, action: str) -
             with attempt:
                 if id is not None:
                     request = replace(request, write_id=replace(id, is_retry=attempt.was_sent))
-                async with connection.open(UniqueWrite.around(request)) as channel:
+                async with connection.open(request) as channel:
                     channel.blocks_node = True
                     try:
                         return await channel.answer()

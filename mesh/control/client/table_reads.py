@@ -242,8 +242,8 @@ class TableReads[Record]:
         trash = self._has_trash
         if trash is None and (self._space, self._key) in self._memory.trash_tables:
             trash = True  # the handle with the option may have sent no request, so the table may not store it yet
-        options = (trash, views or {}, self._unique, self._reader.is_strict)
-        return Target(self._space, self._key, self._outline, self._indexed, after, *options)
+        options = (trash, views or {}, self._unique)
+        return Target(self._space, self._key, self._outline, self._reader.is_strict, self._indexed, after, *options)
 
     def _given(self) -> GivenTable:
         """For a statement. The client decides what an unfit cell means, since it has the class."""

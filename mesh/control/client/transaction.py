@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from gossamer.crdt.core.errors import ChangeTooLarge, InvalidValue
 from gossamer.crdt.core.root_errors import TryAgain
 from gossamer.crdt.core.value import Value
-from gossamer.crdt.engine.change import CHANGE_BYTES_MAX, LARGE_CHANGE_BYTES_MAX
+from gossamer.crdt.engine.change import LARGE_CHANGE_BYTES_MAX
 from gossamer.crdt.tables.api.rows import View
 from gossamer.crdt.tables.edits import is_same
 from gossamer.crdt.tables.expiry import timed_id
@@ -29,7 +29,7 @@ from gossamer.mesh.control.client.block_unique import BlockUnique
 from gossamer.mesh.control.client.connection import Connection
 from gossamer.mesh.control.client.held_turn import LeasedTurn, LockedTurn, held_turn
 from gossamer.mesh.control.client.table_memory import TableMemory
-from gossamer.mesh.control.requests.table_requests import BatchDelete, BatchPut, BatchWithTrash, Target, WriteBatch
+from gossamer.mesh.control.requests.table_requests import BatchDelete, BatchPut, Target, WriteBatch
 from gossamer.mesh.control.requests.turn_requests import (
     TURN_LOST,
     BatchEdit,
@@ -94,11 +94,6 @@ class Transaction:
     def turn(self) -> Turn | None:
         return None if self._held is None else self._held.turn
 
-    @property
-    def is_refused(self) -> bool:
-        """Whether the member is of 0.8. Only the methods of a batch are collected then, and no read sees them."""
-        return self._held is not None and self._held.is_refused
-
     def read_in(self, space: str) -> None:
         if self.space is None:
             self.space = space
@@ -118,14 +113,14 @@ class Transaction:
         self.space = space
         self._is_space_fixed = True
 
-    async def take_turn(self, *, is_required: bool = False) -> None:
+    async def take_turn(self) -> None:
         assert self.space is not None
         if self._held is not None and self._held.turn is not None:
             await self.keep_turn()
             return
         if self._held is None:
             after = partial(self._memory.latest_writes.get, self.space)
-            self._held = held_turn(self.connection, self.space, after, is_required, may_continue=True)
+            self._held = held_turn(self.connection, self.space, after, may_continue=True)
         try:
             with self._memory.handling_refusals(self.space):
                 await self._held.begun()
@@ -269,16 +264,10 @@ class Transaction:
             request = partial(CommitTurn, turn=self.turn, reads=reads, stamp=self._stamp)
         else:
             # It rests on no read, so the member takes the turn for it, as for any plain write.
-            request = BatchWithTrash if any(target.has_trash for target in targets) else WriteBatch
+            request = WriteBatch
         action = "edit" if all(isinstance(write, BatchEdit) for write in writes) else "batch"
         fields: dict[str, Any] = {"others": others, "writes": writes}
-        try:
-            failed = await self.steps[0].table._write(action, partial(request, **fields), views=first.views)
-        except ChangeTooLarge as error:
-            if error.size_max != CHANGE_BYTES_MAX:
-                raise
-            # Only the release 0.8 causes this limit. If the member itself runs it, its error lacks that reason.
-            raise ChangeTooLarge(error.size, error.size_max, has_older_member=True) from None
+        failed = await self.steps[0].table._write(action, partial(request, **fields), views=first.views)
         if failed is not None:
             step = self.steps[failed]
             raise _missing(step.table, step.write.id)

@@ -3,7 +3,7 @@
 Each message follows four bytes with its length. The client begins with ``HELLO``, and the node answers
 ``{"ok": true, "release": NUMBER}`` or ``{"error": KIND, "text": …}``.
 
-A node before 0.8 gets no request of the caller, since it would ignore the fields that it does not know.
+A node that names no release is too old. It gets no request, since it would ignore the fields that it does not know.
 """
 
 import errno
@@ -82,25 +82,10 @@ class SocketSession(Session):
             case {"release": _}:
                 pass
             case _:
-                await self._require_release_0_8()
+                raise OutdatedNode(self._data)
         channel = self.open(raw)
         await self._flush()
         return channel
-
-    async def _require_release_0_8(self) -> None:
-        """Check a node that does not name its release. One of 0.8 is the first to put its id into this answer."""
-        self.send(CHANNEL, Kind.REQUEST, pack({"do": "admission"}))
-        try:
-            answer = await self._next_message()
-        except ConnectionLost as lost:
-            raise ConnectionLost(lost.text, "nothing was done; start it again") from None
-        match answer:
-            case [_, Kind.END, {"id": _}]:
-                pass
-            case [_, Kind.ERROR, error]:
-                raise Refused.of(error)
-            case _:
-                raise OutdatedNode(self._data)
 
     def send(self, number: int, kind: Kind, value: Any) -> None:
         self._outgoing += frame(pack((number, kind, value)))

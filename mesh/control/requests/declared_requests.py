@@ -118,7 +118,7 @@ class _ClassTablesQuery(SpaceQuery, frozen=True, kw_only=True):
     def _models(self, space: Space) -> dict[str, TableModel]:
         known = space._table_models()
         for table in self.tables:
-            target = Target(self.space, table.key, table.outline, table.index)
+            target = Target(self.space, table.key, table.outline, table.opened_strict, table.index)
             known[table.key] = TableModel(target.model, target.indexed, table.opened_strict is not False)
         return {key: given for key, given in known.items() if not (was_declared(space._doc, key) or is_reserved(key))}
 

@@ -29,8 +29,8 @@ class Changes(msgspec.Struct):
     ``stronger``: the keys of all members at which the client could use more of its rights than at this one.
     ``is_outside``: this member is not in one of the client's private namespaces, and so knows none of its tasks.
     ``is_revoked``: this member is, so that its data is out of date.
-    ``version``: that of this member's protocol. Clients refuse a member that leaves it out.
-    ``release``: as in this member's record. Members of 0.8 leave it out.
+    ``version``: that of this member's protocol.
+    ``release``: as in this member's record. A member that leaves it out is too old, and clients refuse it.
     """
 
     members: dict[str, Member | None]

@@ -186,8 +186,6 @@ class CopyTables(SpaceQuery, ControlStream, frozen=True, tag="sql-copy"):
     ``tables`` are those that the client has opened.
     """
 
-    is_new = True
-
     tables: tuple[GivenTable, ...] = ()
     after: tuple[str, int] | None = None
 
@@ -217,7 +215,7 @@ class CopyTables(SpaceQuery, ControlStream, frozen=True, tag="sql-copy"):
 
 
 def _model_of(space: str, table: GivenTable) -> TableModel:
-    target = Target(space, table.key, table.outline, table.index)
+    target = Target(space, table.key, table.outline, table.opened_strict, table.index)
     return TableModel(target.model, target.indexed, table.is_strict)
 
 

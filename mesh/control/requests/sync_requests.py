@@ -32,8 +32,6 @@ class SyncStatus:
 class SyncRequest(SpaceQuery, frozen=True, kw_only=True):
     """The base class. ``after`` names the client's latest write, which may have gone to an earlier member."""
 
-    is_new = True
-
     after: tuple[str, int] | None = None
 
 

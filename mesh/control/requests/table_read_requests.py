@@ -9,14 +9,12 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Literal
 
-import msgspec
-
 from gossamer.crdt import Document, InvalidValue
 from gossamer.crdt.core.value import INT_MAX, INT_MIN, Value, check_key
 from gossamer.crdt.tables.api.rows import Rows
 from gossamer.crdt.tables.columns import stored_columns
 from gossamer.crdt.tables.flat import READ_TOGETHER, plain_records
-from gossamer.crdt.tables.listing import PAGE_ROWS, Page, Row, pack_record, unpack_record
+from gossamer.crdt.tables.listing import PAGE_ROWS, Page, Row, pack_record
 from gossamer.crdt.tables.model import stored_form
 from gossamer.crdt.tables.query import Query, Range
 from gossamer.crdt.tables.reading import ABSENT
@@ -67,7 +65,7 @@ class TableRead(ControlQuery, frozen=True, kw_only=True):
 class GetRecord(TableRead, frozen=True, tag="table-get"):
     """Read one record. The response is a list, which is empty if the record does not exist.
 
-    ``with_names``: its ``ItemNames`` follow it, unless the member is of 0.8.
+    ``with_names``: its ``ItemNames`` follow it.
     """
 
     id: str
@@ -111,7 +109,7 @@ class IndexRead(TableRead, frozen=True, kw_only=True):
 
 
 class SearchRequest(IndexRead, frozen=True, kw_only=True):
-    """A ``Search`` on the wire. ``limit`` includes the ``offset``, which a member of 0.8 ignores like all after it."""
+    """A ``Search`` on the wire. ``limit`` includes the ``offset``."""
 
     result: Literal["records", "count", "sum"] = "records"
     field: str = ""
@@ -123,7 +121,7 @@ class SearchRequest(IndexRead, frozen=True, kw_only=True):
     offset: Count = 0
     only_ids: bool = False
     after: str | None = None
-    checked: tuple[str, ...] | None = None  # None from a client of 0.8
+    checked: tuple[str, ...] = ()
     is_partial: bool = False
     without: tuple[str, ...] = ()
     known_at: Position | None = None
@@ -152,21 +150,18 @@ class SearchRequest(IndexRead, frozen=True, kw_only=True):
         limit = None if self.limit is None else max(0, self.limit - self.offset)
         query = Query(conditions, self.order, self.is_descending, self.offset, limit)
         summed = self.field if self.result == "sum" and not self.is_partial else None
-        checked = stored_columns(model).keys() if self.checked is None else self.checked
-        for name in (*query.fields, *checked, *([] if summed is None else [summed])):
+        for name in (*query.fields, *self.checked, *([] if summed is None else [summed])):
             if name not in stored_columns(model):
                 raise InvalidValue(f"the model's schema has no column {name!r:.80}")
         result: Any = "ids" if self.only_ids and self.result == "records" else self.result
         without = [*dict.fromkeys((*self.without, *changed))] if changed else self.without
-        return Search(result, query, summed, [*checked], self.is_partial, without, self.after)
+        return Search(result, query, summed, [*self.checked], self.is_partial, without, self.after)
 
 
 class Select(SearchRequest, frozen=True, tag="table-select"):
     """Answered with the fields of a ``Found``. It has ``is_large`` instead if the rows need a ``Scan``.
 
-    A client of 0.8 gets all rows at once, as plain records by id, and each record with an unfit cell as doubtful.
-
-    With ``changed_since``, the response has only ``changes``, which answers ``Changes``. A member of 0.8 omits that.
+    With ``changed_since``, the response has only ``changes``, which answers ``Changes``.
     """
 
     changed_since: Position | None = None
@@ -174,29 +169,13 @@ class Select(SearchRequest, frozen=True, tag="table-select"):
     def read(self, rows: Rows, space: Space | None) -> Any:
         if self.changed_since is not None:
             return {"changes": self.changes(rows, space, self.changed_since)}
-        if self.checked is None:
-            return self._read_for_earlier_client(rows)
         changed, rewritten = self.changed(rows, space)
         answer = partial(_small_answer, changed, rewritten)
         return rows.index().search(rows.doc, self.table.model, self.search(changed), answer)
 
-    def _read_for_earlier_client(self, rows: Rows) -> Any:
-        model = self.table.model
-        search = self.search()
-        if not model.outline.is_complete:  # its code may compute a field that is missing, and it has no audit
-            conditions = search.query.conditions
-            kept = {name: conditions[name] for name in conditions if not model.column(name).default}
-            if len(kept) < len(conditions) or (self.order is not None and model.column(self.order).default):
-                search = msgspec.structs.replace(search, query=Query(kept), is_partial=True)
-        found = rows.index().answer(rows.doc, model, search)
-        result = _plain_by_id(found.result) if self.result == "records" else stored_form(found.result)
-        return {"result": result, "doubtful": _plain_by_id(found.doubtful)}
-
 
 class Scan(SearchRequest, ControlStream, frozen=True, tag="table-scan"):
     """A stream of one snapshot: the fields of a ``Found`` without its rows, and then pairs of a field and some rows."""
-
-    is_new = True
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         from gossamer.crdt.mirror import statement_run
@@ -227,8 +206,6 @@ class ShareTable(IndexRead, frozen=True, tag="table-share"):
 
     The response is the name of the space's stream and the epoch of its file, or else whether to ask again next time.
     """
-
-    is_new = True
 
     unusable: tuple[int, int] | None = None
 
@@ -329,7 +306,3 @@ def _sent_total(total: Any) -> Any:
     """A count or a sum in its stored form. An integer that MessagePack cannot hold is packed like a record."""
     is_large = type(total) is int and not INT_MIN <= total <= INT_MAX
     return pack_record(total) if is_large else stored_form(total)
-
-
-def _plain_by_id(rows: Iterable[Row]) -> dict[str, Value]:
-    return {id: unpack_record(packed) for id, packed in rows}

@@ -68,18 +68,17 @@ class Target(msgspec.Struct, frozen=True):
     """The table that a request addresses. ``after`` is the actor and sequence number of the client's latest write.
 
     ``views`` has those records of a write that the client's model shows otherwise than the outline does.
-    A write with ``unique`` travels in a ``UniqueWrite``.
     """
 
     space: Name
     key: Key
     outline: bytes
+    opened_strict: bool | None  # the node remembers it for commands and the page. An outdated client omits it
     index: tuple[str, ...] = ()
     after: tuple[str, int] | None = None
     has_trash: bool | None = None
     views: dict[str, View] = {}
     unique: tuple[Fields, ...] = ()
-    opened_strict: bool | None = None  # the node remembers it for commands and the page
 
     @property
     def model(self) -> OutlinedModel:
@@ -331,18 +330,14 @@ class EditDetails(msgspec.Struct, frozen=True):
 
 
 class SaveRecord(TableWrite, frozen=True, tag="table-save"):
-    """Write the difference between two versions. The result is the change, or None for an ``edit``."""
+    """Write the difference between two versions. The result is the change."""
 
     id: str
     base: Plain
     record: Plain
-    edit: EditDetails | msgspec.UnsetType = msgspec.UNSET
 
     def write(self, rows: Rows, space: Space) -> Any:
-        if self.edit is msgspec.UNSET:
-            return _own_change(space, self.id, *rows.save(self.id, self.base, self.record))
-        self.edit.apply(rows, self.id, self.base, self.record)
-        return None
+        return _own_change(space, self.id, *rows.save(self.id, self.base, self.record))
 
 
 class RevertChange(TableWrite, frozen=True, tag="table-revert"):
@@ -472,7 +467,7 @@ class WriteBatch(TableWrite, frozen=True, tag="table-batch"):
 
 
 # -- the trash -------------------------------------------------------------------------------------------------------
-# Each request that can delete has a second tag, which clients of 0.8 send for a table with a trash.
+# Each request that can delete has a second tag. Only clients of 0.9 send it, for a table with a trash.
 
 
 class DeleteWithTrash(DeleteRecord, frozen=True, tag="trash-delete"):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Iterable, Iterator
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -26,20 +26,12 @@ IDS_TOGETHER = 1024  # in one item of a stream
 
 
 class UniqueWrite(ControlRequest, frozen=True, dict=True, tag="table-unique-write"):
-    """Another write, one of whose tables has ``unique``. A member of 0.8 would ignore that field, but refuses this."""
+    """Wraps a write to a table that has ``unique``. Only clients of 0.9 send this form."""
 
     for_clients = True
     delays_stop = True
-    is_new = True
 
     write: msgspec.Raw
-
-    @staticmethod
-    def around(write: TableWrite) -> TableWrite | UniqueWrite:
-        """Return the request to send for ``write``."""
-        if not any(target.unique for target in write.targets):
-            return write
-        return UniqueWrite(cast("msgspec.Raw", write))  # it is encoded in place, and arrives as its bytes
 
     @cached_property
     def _decoded(self) -> TableWrite:
@@ -57,8 +49,6 @@ class UniqueWrite(ControlRequest, frozen=True, dict=True, tag="table-unique-writ
 
 class FindHolders(TableRead, frozen=True, tag="table-holders"):
     """For each of ``records``, the ids of the stored ones that equal it in ``fields``."""
-
-    is_new = True
 
     fields: Fields
     records: list[Plain]
@@ -80,8 +70,6 @@ class FindHolders(TableRead, frozen=True, tag="table-holders"):
 class ListDuplicates(TableRead, ControlStream, frozen=True, tag="table-duplicates"):
     """A stream: None, and then the number and the attributes of each group. A large one takes several items."""
 
-    is_new = True
-
     async def items(self, node: CoreNode) -> AsyncGenerator[Any]:
         yield None  # also if it begins again at another member
         if self.table.after is None and not await has_space(node, self.table.space):
@@ -94,8 +82,6 @@ class ListDuplicates(TableRead, ControlStream, frozen=True, tag="table-duplicate
 
 class ListDeclaredDuplicates(SpaceQuery, ControlStream, frozen=True, tag="declared-duplicates"):
     """Like ``ListDuplicates``, for all tables that SQL has declared. ``after`` is that of a ``Target``."""
-
-    is_new = True
 
     after: tuple[str, int] | None = None
 

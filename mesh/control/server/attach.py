@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated
 
 import msgspec
 
@@ -23,16 +23,14 @@ def clients_of(node: CoreNode) -> ClientsExtension:
 class Attach(ControlQuery, frozen=True, tag="attach"):
     """The first request of a client that uses only this data directory's node, which then answers it to its end.
 
-    ``is_resuming``: the client has used the previous node of the directory. The answer is True, from which a client
-    of 0.8 learns that the node keeps the receipts of writes. With ``key``, its callers may extend this session by
-    connections to the control socket.
+    ``is_resuming``: the client has used the previous node of the directory. With ``key``, its callers may extend this
+    session by connections to the control socket.
     """
 
     is_resuming: bool = False
     key: Annotated[bytes, msgspec.Meta(max_length=64)] | msgspec.UnsetType = msgspec.UNSET
 
-    async def answer(self, node: CoreNode) -> Any:
+    async def answer(self, node: CoreNode) -> None:
         extension = clients_of(node)
         extension.is_attached = True
         extension.has_taken_over |= self.is_resuming
-        return True

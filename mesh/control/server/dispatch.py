@@ -68,7 +68,9 @@ def decode(raw: bytes, modules: tuple[str, ...]) -> ControlRequest:
     try:
         return decode_as(raw, kind)
     except ValueError:
-        _check_choices(kind, unpack(raw))  # msgspec's error does not list them
+        given = unpack(raw)
+        _check_release(given)
+        _check_choices(kind, given)  # msgspec's error does not list them
         raise
 
 
@@ -78,6 +80,13 @@ def decode_as[S: msgspec.Struct](raw: bytes, kind: type[S]) -> S:
         return msgspec.msgpack.decode(raw, type=kind)
     except (msgspec.MsgspecError, RecursionError, ValueError) as wrong:
         raise ValueError(f"the request is not valid: {wrong}") from None
+
+
+def _check_release(given: dict[str, Any]) -> None:
+    """Refuse an outdated client with advice. A client names no release, but its requests to a table show its age."""
+    match given:
+        case {"table": {"outline": _} as target} if "opened_strict" not in target:
+            raise ValueError("this client is too old, so nothing was done: upgrade it to 0.9 or later") from None
 
 
 def _check_choices(kind: type[ControlRequest], given: dict[str, Any]) -> None:

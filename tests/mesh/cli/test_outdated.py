@@ -1,4 +1,4 @@
-"""Nodes before 0.8, and commands without sessions, are refused. Their messages are written out as they send them."""
+"""Nodes before 0.9, and commands without sessions, are refused. Their messages are written out as they send them."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ async def test_a_command_names_an_earlier_node(is_named, tmp_path: Path, monkeyp
 
 
 @asynccontextmanager
-async def node_without_release(data: Path, admission: dict[str, Any]) -> AsyncIterator[list[str]]:
+async def node_without_release(data: Path) -> AsyncIterator[list[str]]:
     """A socket that greets as those of 0.7 and 0.8 do. Yields the requests that it has received."""
     requests = []
 
@@ -70,35 +70,26 @@ async def node_without_release(data: Path, admission: dict[str, Any]) -> AsyncIt
                 _, kind, raw = await read(reader)
                 if kind == Kind.REQUEST:
                     requests.append(msgpack.unpackb(raw)["do"])
-                    write(writer, [1, Kind.END, admission if requests[-1] == "admission" else "done"])
+                    write(writer, [1, Kind.END, "done"])
 
     async with await asyncio.start_unix_server(node, data / SOCKET):
         yield requests
 
 
-OF_0_7 = {"mesh": {}, "addresses": []}
-
-
 @pytest.mark.parametrize("command", [["put", "k", "v"], ["status"], ["leave"]], ids=" ".join)
-async def test_a_command_sends_nothing_to_a_node_of_0_7(command: list[str], tmp_path: Path, capsys) -> None:
-    async with node_without_release(tmp_path, OF_0_7) as requests:
+async def test_a_command_sends_nothing_to_a_node_of_0_8(command: list[str], tmp_path: Path, capsys) -> None:
+    async with node_without_release(tmp_path) as requests:
         assert await asyncio.to_thread(run, [*command, "--data", str(tmp_path)]) == 1
         with pytest.raises(OutdatedNode):
             await AsyncClient(tmp_path).ask("digest")
     error = capsys.readouterr().err
     assert "too old" in error and "upgrade it" in error
-    assert set(requests) == {"admission"}
-
-
-async def test_a_node_of_0_8_gets_the_request(tmp_path: Path) -> None:
-    async with node_without_release(tmp_path, OF_0_7 | {"id": "ab" * 32}) as requests:
-        assert await AsyncClient(tmp_path).ask("digest") == "done"
-    assert requests == ["admission", "digest"]
+    assert requests == []
 
 
 @pytest.mark.parametrize("shares", [False, True])
-async def test_a_client_of_a_directory_names_its_node_of_0_7(shares: bool, tmp_path: Path) -> None:
+async def test_a_client_of_a_directory_names_its_node_of_0_8(shares: bool, tmp_path: Path) -> None:
     local: dict[str, Any] = {"listen": "127.0.0.1:0", "discovery": False}
-    async with Node(data=tmp_path, **local), node_without_release(tmp_path, OF_0_7):  # the first has the lock
+    async with Node(data=tmp_path, **local), node_without_release(tmp_path):  # the first has the lock
         with pytest.raises(MeshUnreachable, match=r"too old.*upgrade it"):
             await Client(data=tmp_path, timeout=1, **({"node": local} if shares else {})).start()

@@ -13,10 +13,8 @@ from gossamer.crdt.core.errors import ChangeTooLarge
 from gossamer.mesh.control.client import transaction
 from gossamer.mesh.control.client.failover import SILENT_S
 from gossamer.mesh.control.requests.table_requests import WriteBatch
-from gossamer.mesh.control.server import dispatch
 from gossamer.mesh.control.session import Channel
 from gossamer.sim import World
-from tests import inside
 from tests.crdt.models import FIELDS, LIBRARIES, model_with
 from tests.crdt.test_table_forms import Stay
 from tests.mesh.control.test_client import connect
@@ -192,13 +190,6 @@ def test_a_client_waits_for_a_member_that_is_busy_with_its_large_batch(world, mo
     assert world.now - began >= 4 * SILENT_S and shop.run(shop.products.select()) == LARGE
 
 
-def test_a_large_batch_is_refused_with_the_reason_by_a_member_of_the_previous_release(world):
-    shop = Shop(world)
-    inside.replica(shop.members[0].node.space()).doc.allows_large_changes = False
-    with pytest.raises(ChangeTooLarge, match=r"may still run gossamer 0\.8"):
-        shop.run(store_large(shop, "batch"))
-
-
 def test_a_cancelled_block_writes_nothing_and_an_ended_batch_takes_no_write(world):
     shop = Shop(world)
 
@@ -239,15 +230,6 @@ def test_a_batch_whose_answer_is_lost_is_not_repeated(world, monkeypatch):
             write(shop, lambda batch: batch.save(shop.products, "x", Product("tea", 4), base=TEA))
     world.run_for(10.0)
     assert shop.run(shop.products.get("x")).stock == 4
-
-
-def test_a_member_without_a_new_request_is_named_with_the_remedy(world, monkeypatch):
-    monkeypatch.setattr("gossamer.mesh.control.requests.table_requests.WriteBatch.is_new", True)
-    shop = Shop(world)
-    known = dispatch.requests_in
-    monkeypatch.setattr(dispatch, "requests_in", lambda modules: known(modules) | {"table-batch": None})
-    with pytest.raises(ValueError, match=f"nothing was done: upgrade the member {shop.members[0].name}"):
-        write(shop, lambda batch: batch.put(shop.products, "x", TEA))
 
 
 def test_the_blocking_form_stores_a_batch_and_raises_if_its_client_was_closed():

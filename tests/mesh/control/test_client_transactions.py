@@ -15,7 +15,6 @@ import pytest
 from gossamer import AnswerLost, Client, ControlSocket, Counter, Duplicate, InvalidValue, Misuse, Node, TryAgain
 from gossamer.crdt import Document
 from gossamer.mesh.control.requests.turn_requests import LEASE_S, BeginTurn, CommitTurn
-from gossamer.mesh.control.server import dispatch
 from gossamer.sim import World
 from tests import inside
 from tests.crdt.models import FIELDS, LIBRARIES, model_with
@@ -504,27 +503,6 @@ def test_the_commit_of_an_ended_holder_is_refused_once_another_has_had_the_turn(
     with pytest.raises(TryAgain):
         world.run_in(app.member, late[0].answer(app.member.node))
     assert app.run(app.entries.get("a")).label == "next"
-
-
-def test_a_member_without_turns_takes_edits_and_batches_as_plain_writes(world, monkeypatch):
-    shop = Shop(world)
-    products, theirs = shop.products, shop.members[0].node.table("products", Product)
-    known = dispatch.requests_in
-    monkeypatch.setattr(dispatch, "requests_in", lambda modules: known(modules) | {"turn-hold": None})
-
-    async def run():
-        async with shop.host.node.batch() as batch:
-            batch.put(products, "b", Product("milk"))
-            await products.put("a", Product("tea"))
-            async with products.edit("a") as product:
-                product.stock += 1
-            assert await products.select() == dict(theirs.items()) == {"a": Product("tea", 1)}
-        with pytest.raises(ValueError, match="upgrade the member"):
-            async with shop.host.node.transaction():
-                pass
-
-    shop.run(run())
-    assert [*theirs] == ["a", "b"]
 
 
 async def test_a_cancel_at_any_step_frees_the_turn(new_client):

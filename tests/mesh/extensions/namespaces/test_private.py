@@ -232,7 +232,7 @@ def test_no_request_of_the_page_or_a_client_shows_private_data(world: World) -> 
     known["request"] = {"do": "drop-space", "space": known["space"]}
     note = make_dataclass("Note", [("text", str)])
     team.ann.node.space(known["space"]).table("notes", note)[id] = note(mark("value"))
-    table = Target(known["space"], "notes", outline_of(model_of(note)).encode())
+    table = Target(known["space"], "notes", outline_of(model_of(note)).encode(), opened_strict=None)
 
     async def ask(caller: str, request: Any) -> None:
         node = team.ann.node
