@@ -26,7 +26,7 @@ from gossamer import Agent, Node
 ROOT = Path(__file__).parents[1]
 COMMON: dict[str, Any] = {"secret": "bench-" + "0" * 26, "listen": "127.0.0.1:0", "discovery": False}
 SELF = (sys.executable, "-P", __file__)
-RELEASE = "d6a887104"  # as in release_tree.py; this file also runs without ``bench`` on its path
+RELEASE = "2f9621c4b"  # as in release_tree.py; this file also runs without ``bench`` on its path
 SPEED_MIN = 0.9  # times that of the release, to allow for noise
 TURNS = 3
 ROUND_TRIP_S = 0.02

@@ -12,8 +12,8 @@ from pathlib import Path
 from bench.table import show
 
 ROOT = Path(__file__).parents[1]
-RELEASE = "d6a887104"  # the commit of the previous release
-VERSION = "0.8"
+RELEASE = "2f9621c4b"  # the commit of the previous release
+VERSION = "0.9"
 
 
 @contextmanager

@@ -22,7 +22,7 @@ from gossamer import Agent, Node, TaskContext
 
 ROOT = Path(__file__).parents[1]
 COMMON: dict[str, Any] = {"secret": "bench-" + "0" * 26, "listen": "127.0.0.1:0", "discovery": False}
-RELEASE = "d6a887104"  # as in release_tree.py; this file also runs without ``bench`` on its path
+RELEASE = "2f9621c4b"  # as in release_tree.py; this file also runs without ``bench`` on its path
 TURNS = 5
 SHORT, IN_FLIGHT, STEPPED = 3000, 300, 200
 SPEED_MIN = 0.9  # times that of the release; turns differ by about a tenth

@@ -1,4 +1,4 @@
-"""Only ``mesh/migrations/`` knows the releases before 0.8, and no source deprecates anything."""
+"""Only ``mesh/migrations/`` knows the releases before 0.9, and no source deprecates anything."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ ROOT = Path(__file__).resolve().parent.parent
 FOLDERS = ("crdt", "mesh", "sim", "transport", "gossamer")
 MIGRATIONS = ROOT / "mesh" / "migrations"
 
-OLD_NUMBER = re.compile(r"(?<![\w.])v?0\.[1-7](?:\.\d+)?(?!\w|\.\d)")
-OLD_NAME = re.compile(r"(?i)(?<![a-z0-9])(?<!\d_)0_[1-7](?![a-z0-9])")  # as in FILES_OF_0_5
+OLD_NUMBER = re.compile(r"(?<![\w.])v?0\.[1-8](?:\.\d+)?(?!\w|\.\d)")
+OLD_NAME = re.compile(r"(?i)(?<![a-z0-9])(?<!\d_)0_[1-8](?![a-z0-9])")  # as in FILES_OF_0_5
 # Such a number is taken for a release unless its context shows that it is something else.
 NO_RELEASE = re.compile(
     r"""
@@ -63,7 +63,7 @@ def deprecations(source: str) -> Iterator[int]:
         pending += ast.iter_child_nodes(node)
 
 
-def test_only_migrations_mention_a_release_before_0_8() -> None:
+def test_only_migrations_mention_a_release_before_0_9() -> None:
     wrong = [
         f"{path.relative_to(ROOT)}:{line}: {text}"
         for path, source in sources().items()
@@ -86,7 +86,7 @@ def test_all_folders_are_searched() -> None:
     "source",
     [
         "x = 1  # a node of 0.6 sends none",
-        '"""First line.\n\nReleases up to 0.7."""',
+        '"""First line.\n\nReleases up to 0.8."""',
         'f"{x} needs gossamer 0.7.1"',
         'RELEASES = {4: "0.5"}',
         "FILES_OF_0_5 = 1",
@@ -97,7 +97,9 @@ def test_a_planted_mention_is_found(source: str) -> None:
     assert [*mentions(source)]
 
 
-@pytest.mark.parametrize("source", ["x = 0.5  # takes 0.3 s", "# A2A 0.3", "# 0.8, 0.25 and 10.0.0.1", "x = 10_000"])
+@pytest.mark.parametrize(
+    "source", ["x = 0.5  # takes 0.3 s", "# A2A 0.3", "# 0.9, 0.10, 0.25 and 10.0.0.1", "x = 10_000"]
+)
 def test_other_numbers_are_no_mention(source: str) -> None:
     assert not [*mentions(source)]
 

@@ -121,10 +121,6 @@ class SignedFrame:
     def signature(self) -> bytes:
         return self.raw[-SIGNATURE_BYTES:]
 
-    def signed_part(self) -> bytes:
-        """Return what the signature covers: the header and the hash of the body."""
-        return self._signed
-
     def stub(self) -> bytes:
         """Return the frame without its body: the header, the hash of the body, and the signature.
 

@@ -3,7 +3,7 @@
     message   entries, one after another, to the end of the conduit message
     frame     lane byte (0-3), length as varint, the frame
     credit    0x10 | lane, absolute total as varint: "in all, you may send this many bytes on that lane"
-    packed    0x20 | lane, a compressed frame to the end of the message, in which it is alone (since version 2)
+    packed    0x20 | lane, a compressed frame to the end of the message, in which it is alone
 
 Varints are LEB128, at most 9 bytes, in their shortest form. Credit covers frame bytes and only rises; a sender starts
 with none, and each side opens with one entry for every lane but CONTROL, which needs no credit. Nothing is dropped: a
@@ -106,7 +106,7 @@ class Lanes:
     )
 
     def __init__(self, peer: NodeId, config: LanesConfig, *, packs: bool = False) -> None:
-        """With ``packs``, frames are compressed if that makes them smaller. The peer must support that."""
+        """With ``packs``, frames are compressed if that makes them smaller."""
         self._peer = peer
         self._config = config
         # A frame of at least this size gets a message of its own, so that it can be compressed.

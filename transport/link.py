@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from gossamer.transport.base import CLOSED_BY_PEER, MILLISECOND, Conduit, Env, Lane, Timer, ignore
 from gossamer.transport.bounded_dict import BoundedDict
 from gossamer.transport.errors import PeerFault
-from gossamer.transport.handshake import CLIENT_VERSION, ON_DEMAND_VERSION, PACKED_SINCE, Proven
+from gossamer.transport.handshake import CLIENT_VERSION, ON_DEMAND_VERSION, Proven
 from gossamer.transport.lanes import Lanes, LanesConfig
 
 CONDUIT_BYTES_MAX = 64 << 10  # the backlog that control frames cannot overtake: 64 ms on a poor radio link
@@ -80,7 +80,7 @@ class EstablishedLink:
         self._conduit = conduit
         self._on_end = on_end  # called after ``on_close``
         packs = conduit.is_far if lanes.compress is None else lanes.compress
-        self._lanes = Lanes(proven.peer, lanes, packs=packs and proven.version >= PACKED_SINCE)
+        self._lanes = Lanes(proven.peer, lanes, packs=packs)
         self.peer = proven.peer
         self.boot = proven.boot
         self.dialed = dialed  # this node has opened the connection

@@ -269,10 +269,6 @@ class Owner(Protocol):
     def upcoming(self) -> int:
         """The sequence number of the next operation."""
 
-    @property
-    def forgets(self) -> bool:
-        """Whether a replica of 0.8 may purge tombstones, so that an insertion must not choose one as its parent."""
-
     def find(self, path: tuple[Step, ...], store: type[Store]) -> Any:
         """Return the object of this type at ``path``, or None."""
 

@@ -101,11 +101,8 @@ class BoundExceeded(CrdtError):
 class ChangeTooLarge(CrdtError, UsageError):
     """A change of ``size`` bytes exceeds ``size_max``. It was undone. Split the transaction."""
 
-    def __init__(self, size: int, size_max: int, *, has_older_member: bool = False) -> None:
-        remedy = "; split it into smaller writes"
-        if has_older_member:
-            remedy = f", since a member may still run gossamer 0.8{remedy}, or upgrade or retire that member"
-        super().__init__(f"change of {size} bytes exceeds the limit of {size_max}{remedy}")
+    def __init__(self, size: int, size_max: int) -> None:
+        super().__init__(f"change of {size} bytes exceeds the limit of {size_max}; split it into smaller writes")
         self.size = size
         self.size_max = size_max
 

@@ -48,10 +48,6 @@ class TableLayout(NamedTuple):
         return [column.name for column in self.columns]
 
     @property
-    def has_hidden_key(self) -> bool:
-        return self.key[0] not in self.names
-
-    @property
     def key_match(self) -> str:
         """The condition that finds a row, with a parameter for each part of its key."""
         return " AND ".join(f"{quoted(name)} = ?" for name in self.key)

@@ -75,7 +75,7 @@ def _collect(doc: DocumentWriter) -> Iterator[tuple[int, int]]:
     if doc.overtaken:
         doc.retire(*doc.overtaken)
     # Entries with tombstones stay for good, and an idle replica must not read them all at each call.
-    searched = (sum(doc._clock), doc.index, doc.has_older_replicas())
+    searched = (sum(doc._clock), doc.index)
     if searched == doc._searched:
         return
     doc.actors.with_removed_rows.discard(doc.index)
@@ -92,7 +92,7 @@ def _collect(doc: DocumentWriter) -> Iterator[tuple[int, int]]:
 def _has_garbage(doc: DocumentWriter, store: Store | None) -> bool:
     if isinstance(store, RowStore):
         return store.is_spent(doc.index)
-    return type(store) is StrictSetStore and bool(store.removed) and not doc.has_older_replicas()
+    return type(store) is StrictSetStore and bool(store.removed)
 
 
 def _discard(doc: DocumentWriter, path: tuple[Step, ...], store: RowStore | StrictSetStore) -> int:

@@ -18,10 +18,7 @@ from gossamer.crdt.engine.packing import packed
 
 
 class PartsFollow(msgspec.Struct, array_like=True, gc=False, tag=120):
-    """Comes first in an item that has packed creations beside others. It is no operation.
-
-    Release 0.8 would take such an item for a forgery. An unknown tag makes it ask for an upgrade instead.
-    """
+    """Comes first in an item that has packed creations beside others. It is no operation."""
 
     def check(self, needs: Needs) -> None:
         raise InvalidBytes("malformed change: the mark of packed parts must come first, and only once")

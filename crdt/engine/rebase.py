@@ -134,7 +134,7 @@ class Rebase:
         return padding
 
     def _begin(self, change: Change) -> None:
-        # A member of 0.8 could not receive a large change. Only these two forms show that none remains.
+        # All members must convert a fork in the same way, so the limit depends only on the change itself.
         may_be_large = change.size > CHANGE_BYTES_MAX or type(change.ops) is Parts
         self._bytes_max = LARGE_CHANGE_BYTES_MAX if may_be_large else CHANGE_BYTES_MAX
         self._actors = [change.actor, *change.names]

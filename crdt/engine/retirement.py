@@ -32,7 +32,7 @@ class Root(MapStore):
     """The top-level map of a document, with the state that ``Retire`` and ``Barrier`` change."""
 
     closed: dict[int, int] = msgspec.field(default_factory=dict)  # the end of each closed log, by actor number
-    forgets: bool = False  # whether any ``Barrier`` was seen, after which a replica of 0.8 may purge tombstones
+    forgets: bool = False  # whether any ``Barrier`` was seen. It has no effect, but snapshots include it
 
     def live_keys(self) -> list[str]:
         return [key for key in super().live_keys() if not is_reserved(key)]
@@ -75,8 +75,7 @@ class Retire(Op, tag=44):
 class Barrier(Op, tag=45):
     """A point in the causal order that changes no value.
 
-    With ``asks``, a replica of 0.8 begins a round of purges, and takes any change that depends on it for an answer. So
-    while such a replica remains, none that has seen a barrier chooses a tombstone as a parent (``Fugue.edge``).
+    In stored logs, one with ``asks`` has begun a round of purges (``sequence.purge``). New ones only pad a log.
     """
 
     shows: ClassVar[bool] = False

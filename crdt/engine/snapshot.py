@@ -8,7 +8,7 @@ HLC. Actors stay in the clock for ever, so they are stored compactly:
     closed  for each retired actor, the number of actors since the previous retired one, and by how much its count
             exceeds the end of its log, which is usually 0
 
-``forgets`` is true once the document has seen a ``Barrier``, after which 0.8 may purge tombstones. ``tree`` is the
+``forgets`` is true once the document has seen a ``Barrier``. ``tree`` is the
 top-level map, as a list of ``[key, type, content]``.
 """
 

@@ -27,8 +27,7 @@ from gossamer.crdt.types.register import RegisterStore, Write, Written
 if TYPE_CHECKING:
     from gossamer.crdt.engine.writer import DocumentWriter
 
-# A smaller transaction gains little from ``Parts``. Without them, it also reaches a member of 0.8 that was not met yet.
-PARTS_OPS_MIN = 1024
+PARTS_OPS_MIN = 1024  # a smaller transaction gains little from ``Parts``
 OPS_UNCHECKED = 4096  # a transaction checks its size at this many operations, and then whenever they have doubled
 
 
@@ -173,8 +172,7 @@ class Transaction:
         ops: Sequence[Any] = tuple(self._ops)
         if self._tables and Creations in map(type, ops):
             ops = combined(joined(ops))
-            is_new_form = type(ops) is Parts
-            if not doc.may_pack or (is_new_form and (len(ops) < PARTS_OPS_MIN or doc.has_older_replicas())):
+            if not doc.may_pack or (type(ops) is Parts and len(ops) < PARTS_OPS_MIN):
                 ops = tuple(ops)
         return doc._change(ops, doc._clock[doc.index] + 1, self._stamp)
 

@@ -50,10 +50,10 @@ class DocumentWriter(Tree):
     """The layer of a ``Document`` that writes. It implements ``Owner``, the interface that handles use.
 
     Internal: ``bundle_causes``, ``write``, ``seen``, ``refer``, ``upcoming``, ``together``, ``spelled``,
-    ``require_open``, ``forgets``, ``check_op``, ``weakly``, ``bulk``, ``stale``, ``reconcile``, ``version``,
+    ``require_open``, ``check_op``, ``weakly``, ``bulk``, ``stale``, ``reconcile``, ``version``,
     ``write_weakly``, ``has_emptied``, ``conflicts_below``, ``pager``, ``has_paged_maps``, ``before_write``,
     ``deleting``, ``is_deleting``, ``may_pack``, ``begin_change``, ``create_records``, ``end_creation``,
-    ``has_older_replicas``, ``has_removed_own_rows``, ``allows_large_changes``.
+    ``has_removed_own_rows``, ``allows_large_changes``.
     """
 
     def __init__(
@@ -71,8 +71,6 @@ class DocumentWriter(Tree):
         self.check_op: Callable[[Op], None] | None = None  # rejects a local operation by raising
         self.may_pack = False  # whether one change may create many records, as ``PackedCreations``
         self.allows_large_changes = False  # whether its owner can send a transaction of more than one frame's size
-        # Whether a replica may still run release 0.8, which purges tombstones, and knows no ``Conceal`` or ``Parts``.
-        self.has_older_replicas: Callable[[], bool] = lambda: False
         self.actor_of: Callable[[str], str] = check_actor
         self._clock: list[int] = []  # the count of applied operations, by actor number
         self._history: History | None = History() if keep_history else None
@@ -318,10 +316,6 @@ class DocumentWriter(Tree):
             raise LogClosed({self.actor: self._root.closed[self.index]}, {}, ": call `renew()` with a new actor name")
 
     @property
-    def forgets(self) -> bool:
-        return self._root.forgets and self.has_older_replicas()
-
-    @property
     def has_removed_own_rows(self) -> bool:
         """Whether another actor has deleted a counter with a row of this one, since the last search for garbage."""
         return self.index in self.actors.with_removed_rows
@@ -484,8 +478,8 @@ class DocumentWriter(Tree):
     def _require_fit(self, change: Change, may_be_large: bool = False) -> None:
         size = len(change.item())
         if size > CHANGE_BYTES_MAX:
-            if not may_be_large or self.has_older_replicas():
-                raise ChangeTooLarge(size, CHANGE_BYTES_MAX, has_older_member=may_be_large)
+            if not may_be_large:
+                raise ChangeTooLarge(size, CHANGE_BYTES_MAX)
             if size > LARGE_CHANGE_BYTES_MAX:
                 raise ChangeTooLarge(size, LARGE_CHANGE_BYTES_MAX)
         if change.seq + len(change.what.ops) - 1 > SEQ_MAX:

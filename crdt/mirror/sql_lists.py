@@ -120,7 +120,7 @@ def _name(tokens: Sequence[Token], at: int) -> str:
 
 
 def list_cell(items: Iterable[Any]) -> str:
-    """Return the parameter for a list after ``IN``. It boxes only what JSON lacks, so a member of 0.8 can read it."""
+    """Return the parameter for a list after ``IN``. It boxes only what JSON lacks, and ``boxed_list`` the rest."""
     cells = [*map(cell_of, items)]
     lacking = (math.inf, -math.inf)
     return json_bytes([_box(it) if type(it) is bytes or it in lacking else it for it in cells]).decode()

@@ -133,42 +133,26 @@ class Fugue:
 
     # -- inserting ---------------------------------------------------------------------------------------------------
 
-    def edge(self, index: int, skips_tombstones: bool) -> Edge:
+    def edge(self, index: int) -> Edge:
         """Choose the edge for an insertion at ``index``.
 
         The new element becomes the right child of its left neighbour if that has none, and otherwise the left child of
-        the next element. With ``skips_tombstones`` its parent is never a tombstone, which a replica of 0.8 may purge.
-        That takes a step for each adjacent span of tombstones.
+        the next element.
         """
         if index:
             span, offset = self.spans.find(index - 1)
             neighbour = span.first + (offset << INDEX_BITS)
             if offset + 1 < span.size:
                 return (neighbour + ONE) << 1
-            right = neighbour << 1 | RIGHT
             if not span.right:
-                return right
+                return neighbour << 1 | RIGHT
             following = self.spans.after(span)
         else:
-            span = self.root
-            right = ROOT
             following = self.spans.first()
             if following is None:
                 return ROOT
         assert following is not None, "a right child must follow its parent"
-        if following.live or not skips_tombstones:
-            return following.first << 1
-        # The usual parent is a tombstone. If the next visible element descends from the left neighbour, another right
-        # child of that neighbour could sort after it, so the new element becomes its left child. Otherwise the right
-        # subtrees have only tombstones, and any position among them has the same index.
-        tombstones: dict[Element, Span] = {}
-        visible: Span | None = following
-        while visible is not None and not visible.live:
-            tombstones[visible.first] = visible
-            visible = self.spans.after(visible)
-        if visible is not None and _has_visible_descendant(span, tombstones):
-            return visible.first << 1
-        return right
+        return following.first << 1
 
     def insert(self, dot: Dot, content: Any, edge: Edge) -> None:
         """Insert the ``content`` of operation ``dot`` as a new span."""
@@ -467,16 +451,6 @@ class Fugue:
         copy.root = self.root.copy()
         copy.spans = self.spans.copy()
         return copy
-
-
-def _has_visible_descendant(span: Span, tombstones: Mapping[Element, Span]) -> bool:
-    """Whether the right subtrees of ``span`` extend beyond ``tombstones``, the spans up to the next visible one."""
-    while span.right:
-        last = as_list(span.right)[-1]
-        if last not in tombstones:
-            return True
-        span = tombstones[last]
-    return False
 
 
 def children_by_edge(spans: Iterable[Span]) -> dict[Edge, Children]:

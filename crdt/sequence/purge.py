@@ -8,8 +8,8 @@ was inserted concurrently. If its parent is purged, it is an *orphan*, and moves
 the purge or after it. The children of the root are sorted by their ids. So the result depends only on the set of purged
 elements, and any number of these purges commute.
 
-**Release 0.8** purged single tombstones, once the writers that it knew had answered a ``Barrier``. Stored logs have
-such purges, and members of 0.8 still write them. They list how much their author had seen of each actor that has
+**Stored logs** also have purges of single tombstones, which followed once the known writers had answered a ``Barrier``.
+No member writes them now, but any may relay them. They list how much their author had seen of each actor that has
 children there. Any other child is an orphan. The known children take the place of the purged element, in their order.
 They then sort by the actor of that element (``Fugue.sorts_as``), so that a later sibling lands on the same side of them
 on all replicas. The actor suffices as a key: a later sibling either has another actor, or is newer than all that this

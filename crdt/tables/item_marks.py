@@ -4,7 +4,8 @@ An item stores no empty one. So only a mark tells an emptied field from one that
 its default. These marks are under ``parts/ID/items``, and each lists paths in an item. The items of one insertion share
 a mark, and an item that gains a field gets one of its own as well. An item has the fields of both.
 
-An item without a mark was written by 0.8, or through a plain map. All that it lacks counts as empty.
+An item without a mark is from data before format 7, or was written through a plain map. All that it lacks counts as
+empty.
 
 ``defaults`` and ``fill`` store a list as one value, whose items are *whole*: they have their empty fields too. Those
 need no marks until the first edit expands the list. ``item_copies`` merges their fields if several replicas do that.
@@ -106,7 +107,7 @@ class ItemMarks:
         marked = self._marked(name)
         if marked is None:
             return None
-        # A member of 0.8 marks nothing when it fills a field and empties it again.
+        # Edits from before format 7 have left no mark when they filled a field and emptied it again.
         item = self._doc.find(self._route(path, name), MapStore)
         return marked if item is None else marked.union(_emptied(item, ()))
 

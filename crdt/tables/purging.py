@@ -28,8 +28,7 @@ type Purgeable = tuple[tuple[Step, ...], SequenceStore | RowStore]
 def purge_fields(doc: DocumentWriter, key: str, id: str) -> None:
     """Delete all that is stored under the record's id in the table's map."""
     path = (key, id)
-    # A purge by a replica of 0.8 would not commute with these.
-    if next(_purgeable(doc, path), None) is None or doc.has_older_replicas():
+    if next(_purgeable(doc, path), None) is None:
         delete(doc, path)
         return
     with doc.together():

@@ -205,8 +205,6 @@ def _deletable(doc: DocumentWriter, key: str, ids: list[str], maps: _Maps) -> It
         fields = None if mark is None else record_contents(maps.table, id)
         if mark is None or fields is None:
             return
-        if fields.insertions and doc.has_older_replicas():
-            return  # its elements must leave tombstones (``purging``)
         op_bytes = OP_BYTES + UTF8_BYTES * (len(key) + len(id))
         size += 2 * op_bytes + AUTHOR_BYTES * (len(fields.seqs) + len(mark.seqs))
         for insertion in fields.insertions:

@@ -80,8 +80,7 @@ def mark_edit(stored: StoredRecord, first: int) -> None:
     if stored.merge is not None:
         mark_updates(stored.doc, key, id, first)
     has_fields = stored.store is None or type(stored.store) is MapStore  # else see ``expand_plain_value``
-    # A replica of 0.8 would show the remnants, and an assignment there would only edit them.
-    if stored.creations and has_fields and not stored.doc.has_older_replicas():
+    if stored.creations and has_fields:
         assign(stored.doc, (TABLE_MARKS + key, CHANGED, id, NEEDS_CREATION), True)
 
 
@@ -192,7 +191,7 @@ class RecordWriter:
 
     def _assigned_lengths(self) -> dict[Keys, int]:
         """Return the length of each list that an assignment has changed, and left without repeats."""
-        if not self._is_assignment or self._doc.has_older_replicas():  # a replica of 0.8 would show the repeats
+        if not self._is_assignment:
             return {}
         lists = {path: List(self._doc, (*self._stored.path, *path)).value for path in self._edited_lists}
         return {path: len(items) for path, items in lists.items() if not has_repeats(items)}

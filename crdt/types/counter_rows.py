@@ -70,7 +70,7 @@ class Row(msgspec.Struct, gc=False, eq=False):
 
 
 class ForgetRows(Op):
-    """Discard spent rows. An actor names only its own. Release 0.8 also named those of others."""
+    """Discard spent rows. An actor names only its own. In stored logs it may also name those of others."""
 
     shows: ClassVar[bool] = False
     rows: list[int]  # the actor and last sequence number of each, encoded by ``write_limits``

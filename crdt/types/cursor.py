@@ -75,7 +75,7 @@ class SequenceHandle(Container):
         author = store.authors.get(doc.index)
         if author is not None and store.spans.is_end_of(author.tail, index):
             return doc.upcoming - author.last  # right after this actor's latest element, as when typing
-        return write_place(store, store.edge(index, doc.forgets), doc)
+        return write_place(store, store.edge(index), doc)
 
     def _checked(self, index: int) -> int:
         """Return ``index`` counted from the start. Raises ``IndexError``."""
@@ -141,7 +141,7 @@ class Cursor:
     def index(self) -> int:
         """The current position. If the element was removed, this is where it was.
 
-        If the element was purged, with its record or by release 0.8, the cursor follows the next one that remains of
+        If the element was purged, with its record or by a stored purge, the cursor follows the next one that remains of
         those that came after it when the cursor was made. If none remains, it is at the end.
         """
         store = self._handle._doc.find(self._handle._path, self._handle._store)

@@ -80,11 +80,11 @@ class FlagStore(SetStore):
 
 
 class SettleFlag(Settle, tag=41):
-    """Discard disables. Only release 0.8 and earlier write this."""
+    """Discard disables. Only stored logs have this operation."""
 
 
 class ConcedeFlag(Concede, tag=49):
-    """Discard the enables that lost to a disable. Only release 0.8 and earlier write this."""
+    """Discard the enables that lost to a disable. Only stored logs have this operation."""
 
 
 @register(TurnStrict, SettleFlag, ConcedeFlag)

@@ -3,7 +3,7 @@
 A removal leaves its dot as a tombstone, which hides the additions that had not seen it. Tombstones stay for good. So
 that a removed element can be erased from the disk, garbage collection moves its tombstones under a digest of it.
 
-Release 0.8 discarded tombstones, with ``Concede`` and then ``Settle``. Stored logs have these operations.
+``Concede`` and then ``Settle`` discard tombstones. No member writes them now, but stored logs have them.
 """
 
 from collections.abc import Iterator, Mapping, Sequence

@@ -278,7 +278,7 @@ def _rebase_edits(base: str, now: str, edits: list[Edit]) -> list[Edit]:
     for seq, (begin, end, text) in enumerate(reversed(difference(base, now)), 2):
         store.hide(0, begin + 1, end)
         if text:
-            store.insert(seq << INDEX_BITS, text, store.edge(_index(store, begin, size), False))
+            store.insert(seq << INDEX_BITS, text, store.edge(_index(store, begin, size)))
     rebased = []
     for begin, end, text in edits:
         # Only what is left of the range is deleted. What others have inserted into it stays.

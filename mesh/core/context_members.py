@@ -133,7 +133,7 @@ class ContextMembers:
         return self._quorum.remembered_name(member) if peer is None else peer.name
 
     def release_of(self, id: NodeId) -> str | None:
-        """Return the release that a member runs, such as "0.8", or None if it is unknown."""
+        """Return the release that a member runs, such as "0.9", or None if it is unknown."""
         member = self._table.get(id)
         return None if member is None else member.record.release
 

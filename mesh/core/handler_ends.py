@@ -113,7 +113,7 @@ async def wait_for_handlers(
 
 
 async def _may_serve(context: Context, node: NodeId, task_id: str, request: str) -> bool:
-    """Return False when ``node`` does no work of the task, or does not serve ``request``, as one of 0.8 may not."""
+    """Return False when ``node`` does no work of the task, or does not serve ``request``."""
     peer = context.peers.get(node)
     if context.members.is_retired(node) or (peer is not None and peer.has_ended):
         return False

@@ -1,7 +1,7 @@
 """The schedules of releases up to 0.8, which belonged to a task's name, and keyed all runs by their time in UTC.
 
 A run is repeated if two nodes submit it under different keys. So all nodes use the old keys up to one time, the switch,
-which they read from the same register. The first node that knows of no older member sets it, a little ahead of time.
+which they read from the same register. The first node that finds it unset sets it, a little ahead of time.
 """
 
 from gossamer.mesh.core.extension import Context
@@ -16,7 +16,6 @@ class SharedSchedule:
     """The registers that all agents with a task of one name have shared. Each agent's schedule continues from them."""
 
     def __init__(self, context: Context, namespace: str, name: str) -> None:
-        self._context = context
         self.registers = Registers(context, f"{namespace}/{name}", last_key=f"{namespace}/{name}")
 
     @property
@@ -27,17 +26,10 @@ class SharedSchedule:
     def _switch_ms(self) -> int:
         return self.registers.get("switch") or (NEVER if self._exists else 0)
 
-    def update_switch(self, began_ms: int, now_ms: int) -> None:
-        """Keep the old keys while an older member remains, and otherwise set the time of the switch."""
-        registers = self.registers
-        older = self._context.members.older()
-        if older and not self._exists:
-            registers.set("first", began_ms)
-        # Nodes may disagree about an absent member for good, so only a present one takes a switch back.
-        if any(map(self._context.is_present, older)):
-            registers.set("switch", NEVER)
-        elif not older and self._switch_ms == NEVER:
-            registers.set("switch", max(now_ms, registers.get("last") or 0) + NOTICE_MS)
+    def update_switch(self, now_ms: int) -> None:
+        """Set the time of the switch, if the old keys are still in use without one."""
+        if self._switch_ms == NEVER:
+            self.registers.set("switch", max(now_ms, self.registers.get("last") or 0) + NOTICE_MS)
 
     def key_of(self, due_ms: int) -> str | None:
         """Return the old key of the run that is due then, or None if it comes after the switch."""
@@ -55,7 +47,7 @@ class SharedSchedule:
         return Run(due_ms, when(due_ms)) if due_ms and self.key_of(due_ms) else None
 
     def set_last(self, at_ms: int) -> None:
-        """Record progress, also after the switch: an older member that joins would make up for the latest run."""
+        """Record progress, also after the switch: an agent without a last time of its own begins with this one."""
         if self._exists:
             self.registers.set("last", at_ms)
 

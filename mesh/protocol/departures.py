@@ -10,7 +10,6 @@ from gossamer.mesh.protocol.record import MemberRecord
 from gossamer.transport.identity import NodeId
 
 DEPARTURES_MAX = 16_384  # a dishonest member can invent any number; this many take about 4 MB on disk
-FIRST_VERSION = 7  # of the protocol, that has the message ``Departed``
 
 
 class Departures:

@@ -22,7 +22,6 @@ from itertools import filterfalse
 from msgspec import Struct
 
 from gossamer.mesh.base.messages import RECORDS_MAX, Departed, LinkMessage, Records, Rumour
-from gossamer.mesh.protocol.departures import FIRST_VERSION
 from gossamer.mesh.protocol.effects import CloseLink, Connect, Effect, Emit, Send, SetTimer
 from gossamer.mesh.protocol.facts import Dropped, MemberSuspect, PeerMisbehaved, PeerRefused
 from gossamer.mesh.protocol.members import (
@@ -103,7 +102,6 @@ class Roster:
         # Filters the records in a mesh with invitations. ``Admission.open`` sets it through ``Swim.admit_only``.
         self.admits: Callable[[MemberRecord], bool] | None = None
         self._greeted: dict[NodeId, None] = {}  # new peers whose digest of the table has not arrived yet
-        self._owed: set[NodeId] = set()  # the peers that were sent the table, but not yet the departures
         self._batch: dict[bytes, None] = {}  # the records that wait to be forwarded
         self._held_by: dict[NodeId, set[bytes]] = {}  # those of them that each peer has already
         self._forward_at = 0  # when the batch is due, or else when records were last forwarded
@@ -216,25 +214,13 @@ class Roster:
 
     def lost(self, peer: NodeId) -> None:
         self._greeted.pop(peer, None)
-        self._owed.discard(peer)
 
     def _introduce(self, peer: NodeId) -> list[Effect]:
         if self._batch:
             self._held_by[peer] = set(self._batch)
-        self._owed.add(peer)
-        return [*self._describe(peer, self.table.introduced()), *self._send_owed(peer)]
-
-    def _reads_departures(self, peer: NodeId) -> bool:
-        member = self.table.get(peer)
-        return member is not None and member.record.version >= FIRST_VERSION
-
-    def _send_owed(self, peer: NodeId) -> list[Effect]:
-        """Send a new peer the departures that the table lacks, as soon as its record shows that it can read them."""
-        if peer not in self._owed or not self._reads_departures(peer):
-            return []
-        self._owed.remove(peer)
         raws = [record.raw for record in self.table.departures if record.node not in self.table]
-        return [Send(peer, Departed(raws[at : at + RECORDS_MAX])) for at in range(0, len(raws), RECORDS_MAX)]
+        departed = [Send(peer, Departed(raws[at : at + RECORDS_MAX])) for at in range(0, len(raws), RECORDS_MAX)]
+        return [*self._describe(peer, self.table.introduced()), *departed]
 
     def _correct(self, peer: NodeId, held: Iterable[tuple[NodeId, int, State]]) -> list[Effect]:
         """Send ``peer`` the current state of each former member about which its news in ``held`` is outdated."""
@@ -246,7 +232,7 @@ class Roster:
             if member is None:
                 departure = self.table.departures.get(node)
                 if departure is not None and (incarnation, state) < (departure.incarnation, LEFT):
-                    out.append(Send(peer, Records([departure.raw])))  # every release reads this form
+                    out.append(Send(peer, Records([departure.raw])))
                 continue
             if is_complete or not member.is_former or (incarnation, state) >= member.rank:
                 continue
@@ -364,7 +350,7 @@ class Roster:
             )
         if fresh:
             out += self._forward(fresh, peer, now, may_wait=may_wait)
-        return [*out, *self._send_owed(peer)]
+        return out
 
     def on_departed(self, peer: NodeId, records: Iterable[bytes], now: int) -> list[RosterEffect]:
         """Apply the leaves that ``peer`` remembers, and forward the new ones. They add no member to the table."""
@@ -386,8 +372,7 @@ class Roster:
                 fresh.append(raw)
                 out.append(MemberDeparted(record.node))
         if fresh:
-            readers = filter(self._reads_departures, self.peers)
-            out += [Send(other, Departed(fresh)) for other in readers if other != peer]
+            out += [Send(other, Departed(fresh)) for other in self.peers if other != peer]
         return out + self.on_records(peer, listed, now)
 
     def _refuse(self, peer: NodeId, record: MemberRecord, now: int) -> list[RosterEffect]:

@@ -178,7 +178,6 @@ class Spaces:
             count_holders=self._count_holders,
             backlog_starts=self._backlogs.starts,
             has_ended=self.writers.has_ended,
-            has_older=self.writers.has_older,
             knows_other_disk=self.quorum.knows_other_disk,
             name_of=self.quorum.name_of,
         )

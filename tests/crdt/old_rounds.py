@@ -1,4 +1,4 @@
-"""Writes the barriers, purges, settles and forgets of release 0.8, which stored logs and running members still have.
+"""Writes the barriers, purges, settles and forgets of release 0.8, which stored logs still have.
 
 A leader lists the tombstones and writes a barrier. A change that depends on it is an answer. Once all known writers
 have answered, the leader discards what it has listed. Of two leaders, one gives up.
@@ -17,9 +17,12 @@ from gossamer.crdt.core.clock import INDEX_BITS, INDEX_MASK
 from gossamer.crdt.core.path import Step, as_wire, below
 from gossamer.crdt.engine.retirement import Barrier
 from gossamer.crdt.sequence.author import Range
-from gossamer.crdt.sequence.edits import RANGES_MAX, merge_adjacent, write_targets
+from gossamer.crdt.sequence.edits import RANGES_MAX, Place, merge_adjacent, write_place, write_targets
+from gossamer.crdt.sequence.fugue import RIGHT, ROOT
 from gossamer.crdt.sequence.sequence import SequenceStore
+from gossamer.crdt.sequence.span import as_list
 from gossamer.crdt.types.counter_rows import RowStore
+from gossamer.crdt.types.cursor import SequenceHandle
 from gossamer.crdt.types.flag import ConcedeFlag, SettleFlag, StrictFlagStore
 from gossamer.crdt.types.remove_wins_set import Concede, Settle, StrictSetStore
 from tests import inside
@@ -46,7 +49,6 @@ class OldDocument(Document):
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
-        self.has_older_replicas = lambda: True
         self._round: Round | None = None
         self._read = self.clock  # the changes that were searched for barriers and answers
         self._is_asked = False
@@ -144,6 +146,48 @@ class OldDocument(Document):
     def _discard(self, current: Round, is_valid: Callable[[], bool]) -> Iterator[int]:
         while current.parts and is_valid():
             yield discard(self, current.parts.pop(0), current.clock)
+
+
+def edge_beside_tombstones(store: SequenceStore, index: int) -> int:
+    """Choose an edge for an insertion whose parent is no tombstone, which a leader might purge."""
+    usual = store.edge(index)
+    if index:
+        span, offset = store.spans.find(index - 1)
+        right = (span.first + (offset << INDEX_BITS)) << 1 | RIGHT
+        if offset + 1 < span.size or not span.right:
+            return usual
+        following = store.spans.after(span)
+    else:
+        span, right, following = store.root, ROOT, store.spans.first()
+    if following is None or following.live:
+        return usual
+    tombstones = {}
+    while following is not None and not following.live:
+        tombstones[following.first] = following
+        following = store.spans.after(following)
+    # If the next visible element descends from the left neighbour, another right child of that could sort after it.
+    while following is not None and span.right:
+        last = as_list(span.right)[-1]
+        if last not in tombstones:
+            return following.first << 1
+        span = tombstones[last]
+    return right
+
+
+def place_as_in_its_release(handle: SequenceHandle, store: SequenceStore | None, index: int) -> Place:
+    """Stand in for ``SequenceHandle._place``. Only an ``OldDocument`` that has seen a barrier gets another result."""
+    doc = handle._doc
+    if store is None or not isinstance(doc, OldDocument) or not doc._root.forgets:
+        return USUAL_PLACE(handle, store, index)
+    author = store.authors.get(doc.index)
+    if author is not None and store.spans.is_end_of(author.tail, index):
+        return USUAL_PLACE(handle, store, index)
+    return write_place(store, edge_beside_tombstones(store, index), doc)
+
+
+# A document does not choose the classes of its handles, so a subclass cannot override this.
+USUAL_PLACE = SequenceHandle._place
+SequenceHandle._place = place_as_in_its_release
 
 
 def discard_all(doc: Document) -> int:

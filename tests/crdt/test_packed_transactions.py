@@ -130,7 +130,6 @@ def test_packed_transactions_equal_single_operations(seed, model):
         twin = Document(name, lambda: START_MS + len(twins_log), twins_log.append, keep_history=False)
         twin.check_op = lambda op: None
         doc = packing_document(name, log, disk)
-        doc.has_older_replicas = twin.has_older_replicas = lambda: seed % 5 == 2
         twins[doc] = twin
 
     def receive(doc, count):
@@ -198,13 +197,10 @@ def test_a_record_that_the_program_changes_after_its_put_is_sent_as_it_was():
     assert [record.extra for record in other.table("t", LooseSale).values()] == 3 * [{"a": [1]}]
 
 
-@pytest.mark.parametrize("is_known", [True, False])
-def test_beside_a_replica_of_0_8_only_a_single_creation_is_packed(monkeypatch, is_known):
+def test_in_a_small_transaction_only_a_single_creation_is_packed(monkeypatch):
     log = []
     doc = packing_document("ann", log, {})
-    doc.has_older_replicas = lambda: is_known
-    if not is_known:
-        monkeypatch.undo()  # so the transaction counts as small
+    monkeypatch.undo()  # so the transaction counts as small
     for keys in ("t", "uv"):
         with doc.transaction():
             for key in keys:

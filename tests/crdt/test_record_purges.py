@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from itertools import permutations
 from random import Random
 from typing import Annotated
+from unittest.mock import patch
 
 import pytest
 
@@ -281,14 +282,16 @@ def test_an_edit_keeps_its_place_in_a_record_that_was_in_the_trash() -> None:
 
 @pytest.mark.usefixtures("small_blocks")
 @pytest.mark.parametrize("is_paged", [False, True])
-def test_what_expires_beside_an_older_replica_is_purged_by_a_later_expiry(is_paged: bool) -> None:
+def test_what_has_expired_without_purges_is_purged_by_a_later_expiry(is_paged: bool) -> None:
     made, disk = list[Change](), dict[bytes, bytes]()
     doc = Document("ann", on_change=made.append)
-    doc.has_older_replicas = lambda: True
     doc.table("orders", Order).update({f"customer {number}": new_order("o") for number in range(20)})
-    assert doc.table("orders", Order).expire(before="d") == 20
+    with (
+        patch("gossamer.crdt.tables.purging._purgeable", lambda doc, path: iter(())),
+        patch("gossamer.crdt.tables.row_deletes._deletable", lambda *arguments: iter(())),
+    ):  # as in stored data of 0.8, and of 0.9 beside a member of 0.8
+        assert doc.table("orders", Order).expire(before="d") == 20
     assert not any(isinstance(op, Purge) for change in made for op in change.ops)
-    doc.has_older_replicas = lambda: False
     if is_paged:
         doc = in_blocks(doc, disk).document("ann", disk.__getitem__)
     assert doc.table("orders", Order).expire(before="d") == 0
@@ -335,3 +338,45 @@ def test_only_the_id_of_an_expired_record_stays_if_a_writer_of_its_counter_has_e
     assert not ann.table("orders", Order)
     assert b"private" not in ann.snapshot()
     assert b"customer" in ann.snapshot()
+
+
+def unordered(value):
+    """Return ``value`` with its texts and lists sorted."""
+    if isinstance(value, dict):
+        return {key: unordered(inner) for key, inner in value.items()}
+    if isinstance(value, list | str):
+        return sorted(repr(unordered(item)) if isinstance(value, list) else item for item in value)
+    return value
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_the_purges_of_a_member_that_returns_with_data_of_0_8_lose_nothing(seed: int) -> None:
+    """That member has purged while it was apart. Meanwhile the others have edited, deleted and concealed."""
+    rng = Random(seed)
+    changes, late = list[Change](), list[Change]()
+    docs = [Document(name, None, changes.append) for name in ("ann", "bob")]
+
+    def work(steps: range) -> None:
+        for step in steps:
+            doc = rng.choice(docs)
+            write(doc, rng, rng.choice("ab"), chr(0x100 + step))
+            staff = doc.set("staff", remove_wins=True)
+            rng.choice([staff.add, staff.discard])(rng.choice("xyz"))
+            if rng.random() < 0.4:
+                meet(*docs)
+
+    work(range(30))
+    meet(*docs)
+    old = Document("old", None, late.append)
+    old.apply(wire(changes))
+    assert discard_all(old)
+    work(range(30, 60))
+    for doc in docs:
+        doc.collect_garbage()
+    meet(*docs)
+
+    wanted = unordered(docs[0].value)
+    docs[0].apply(wire(late))
+    old.apply(wire(changes))
+    assert docs[0].clock == old.clock
+    assert unordered(docs[0].value) == unordered(old.value) == wanted

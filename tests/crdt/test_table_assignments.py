@@ -142,12 +142,3 @@ def test_the_first_assignments_of_a_default_lose_no_item():
         order.lines.append(Line(2))
     sync(*docs)
     assert bob["x"].lines == ann["x"].lines == [Line(1), Line(2)]
-
-
-def test_beside_a_member_of_0_8_a_table_shows_what_that_member_shows():
-    docs, tables = tables_with(Order(words=["a"]))
-    for doc, table in zip(docs, tables, strict=True):
-        doc.has_older_replicas = lambda: True
-        table["x"] = Order(words=["a", "b"])
-    sync(*docs)
-    assert tables[0]["x"].words == docs[0].get("t")["x"]["words"] == ["a", "b", "b"]

@@ -222,15 +222,6 @@ def test_an_edit_does_not_hide_a_record_that_a_plain_map_has_replaced(has_expire
     assert [doc.table("t", Reading)["a"].low for doc in docs] == [7, 7]
 
 
-def test_an_edit_hides_nothing_that_an_older_replica_would_show():
-    docs = trimmed, edited = shared_record()
-    edited.has_older_replicas = lambda: True
-    trimmed.table("t", Reading).expire(before="b")
-    assign_a_field(edited)
-    sync(*docs)
-    assert dict(trimmed.table("t", Reading)) == {"a": Reading(0, 3)}
-
-
 def test_a_time_applies_only_to_the_ids_of_add():
     now_ms = int(NOON.timestamp() * 1000)
     times = iter([now_ms - 1] * 2 + [now_ms] * 2 + [now_ms + 1] * 100)

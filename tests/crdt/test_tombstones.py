@@ -60,9 +60,8 @@ def test_a_barrier_is_not_answered() -> None:
     assert doc.clock == before
 
 
-def test_an_insertion_skips_tombstones_while_an_older_replica_may_purge_them() -> None:
+def test_an_insertion_outlasts_a_stored_purge_of_its_parent() -> None:
     leader, doc = OldDocument("old"), Document("new")
-    doc.has_older_replicas = lambda: True
     doc.text("t").append("axb")
     tell(doc, leader)
     leader.text("t").delete(1)
@@ -73,7 +72,8 @@ def test_an_insertion_skips_tombstones_while_an_older_replica_may_purge_them() -
     assert leader.collect_garbage() == 1
     doc.text("t").insert(1, "y")
     meet(leader, doc)
-    assert doc.value["t"] == "ayb"
+    assert doc.value == leader.value
+    assert doc.value["t"] in ("yab", "aby")  # as an orphan
 
 
 def test_an_insertion_does_not_slow_down_with_the_tombstones_of_a_document_from_0_8() -> None:
@@ -89,14 +89,11 @@ def test_an_insertion_does_not_slow_down_with_the_tombstones_of_a_document_from_
     assert min(costs[-50:]) < 2 * min(costs[10:60])
 
 
-def test_a_removed_element_leaves_only_a_digest_once_no_older_replica_remains() -> None:
+def test_a_removed_element_leaves_only_a_digest() -> None:
     doc = Document("ann")
     staff = doc.set("staff", remove_wins=True)
     staff.add("eve@example.com")
     staff.discard("eve@example.com")
-    doc.has_older_replicas = lambda: True
-    assert doc.collect_garbage() == 0
-    doc.has_older_replicas = lambda: False
     assert [doc.collect_garbage(), doc.collect_garbage()] == [1, 0]
     assert b"eve@" not in doc.snapshot()
     before = state(doc)

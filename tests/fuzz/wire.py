@@ -55,7 +55,7 @@ def frame(raw: bytes) -> None:
     assert 0 < read.items <= read.count and read.hlc < 1 << 63 and len(read.digest) == 16
     assert raw.endswith(read.body + read.signature) and read.stream
     short = parse_stub(read.stub())
-    assert (short.digest, short.signed_part(), short.last) == (read.digest, read.signed_part(), read.last)
+    assert (short.digest, short.stub()[:-64], short.last) == (read.digest, read.stub()[:-64], read.last)
     assert read.is_authentic(MESH, ED25519) == short.is_authentic(MESH, ED25519) == (raw == sealed().raw)
 
 

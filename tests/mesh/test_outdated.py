@@ -1,4 +1,4 @@
-"""Nodes of releases before 0.8 are refused. Here a node's name gives its release: "old" is 0.7, "previous" is 0.8."""
+"""Nodes of releases before 0.9 are refused. Here a node's name gives its release: "old" is 0.8, "previous" is 0.9."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from gossamer.transport.identity import SIGNATURE_BYTES, NodeId
 from tests.mesh.control.test_client import connect
 from tests.mesh.extensions.tasks.support import start
 
-WAY = "members must run 0.8 or later: upgrade all through 0.8, one at a time, or stop all and upgrade all"
+WAY = "members must run 0.9 or later: upgrade all through 0.9, one at a time, or stop all and upgrade all"
 
 
 def use_releases(monkeypatch: pytest.MonkeyPatch, old: str = "old") -> None:
@@ -28,8 +28,8 @@ def use_releases(monkeypatch: pytest.MonkeyPatch, old: str = "old") -> None:
     def sign(*arguments: Any, name: str, **options: Any) -> record.MemberRecord:
         with monkeypatch.context() as patch:
             if name in (old, "previous"):
-                patch.setattr(record, "PROTOCOL_VERSION", 6)
-                patch.setattr(record, "RELEASE", None if name == old else 8)
+                patch.setattr(record, "PROTOCOL_VERSION", 6 if name == old else 7)
+                patch.setattr(record, "RELEASE", 8 if name == old else 9)
             return record.sign(*arguments, name=name, **options)
 
     def receive(self: roster.Roster, *arguments: Any) -> Any:
@@ -48,8 +48,9 @@ def use_releases(monkeypatch: pytest.MonkeyPatch, old: str = "old") -> None:
         (1, [], "0.2", True),
         (5, ["", False, b"", "", ""], "0.6", True),
         (6, ["", False, b"", "", ""], "0.7", True),
-        (6, ["", False, b"", "", "", 8], "0.8", False),
-        (6, ["", False, b"", "", "", 9], "0.9", False),
+        (6, ["", False, b"", "", "", 8], "0.8", True),
+        (7, ["", False, b"", "", "", 9], "0.9", False),
+        (8, ["", False, b"", "", "", 10], "0.10", False),
         (99, ["", False, b"", "", "", "1.0", "a later field"], "newer", False),
     ],
 )
@@ -74,7 +75,7 @@ def test_an_outdated_node_is_refused_and_named_until_its_upgrade(world: World, m
     (old,) = world.spawn(names=["old"])
     world.run_for(1.0)
     for _ in range(5) if others else ():
-        world.run_in(old, old.node.send("new", "over the member of 0.8"))
+        world.run_in(old, old.node.send("new", "over the member of 0.9"))
         world.run_for(2.0)
     world.run_for(130.0)
     assert refused(new) == ["old"]
@@ -101,31 +102,39 @@ def test_an_outdated_member_that_is_only_remembered_blocks_nothing(world: World,
     assert not refused(new)
     assert world.run(new.node.submit("later", key="k", delay=60.0, agent="worker")).state == "pending"
     assert world.run(new.node.blobs.delete(world.run(new.node.blobs.put(b"tea"))))
+    with new.node.space().transaction():
+        for key in "abcdef":
+            new.node.register(key).set(bytes(250_000))
 
 
-def answer_without_release(monkeypatch: pytest.MonkeyPatch, *, version: int, knows_attach: bool) -> None:
+def test_a_remembered_outdated_member_returns_upgraded_with_its_writes(world: World, monkeypatch) -> None:
+    use_releases(monkeypatch)
+    previous, old = world.spawn(names=["previous", "old"])
+    world.run_until(everybody_sees_everybody)
+    with world.partition(["previous"], ["old"]):
+        old.node.counter("sales").increment(2)
+        old.stop()
+    previous.stop()
+    monkeypatch.undo()
+    previous.restart()
+    previous.node.counter("sales").increment()
+    world.run_for(60.0)
+    old.restart()
+    world.run_until(lambda: [host.node.counter("sales").value for host in (previous, old)] == [3, 3], within=60.0)
+
+
+@pytest.mark.parametrize("version", [0, 6], ids=["0.6", "0.7 and 0.8"])
+def test_a_client_refuses_an_outdated_member(world: World, monkeypatch, version: int) -> None:
     monkeypatch.setattr(ClientsExtension, "release", 0)
     monkeypatch.setattr(ClientsExtension, "protocol_version", version)
-    if not knows_attach:
-        requests_in = dispatch.requests_in
-        monkeypatch.setattr(dispatch, "requests_in", lambda modules: {**requests_in(modules), "attach": None})
-
-
-@pytest.mark.parametrize("version", [0, 6], ids=["0.6", "0.7"])
-def test_a_client_refuses_an_outdated_member(world: World, monkeypatch, version: int) -> None:
-    answer_without_release(monkeypatch, version=version, knows_attach=False)
     (old,) = start(world, 1, lambda agent: None)
     with pytest.raises(MeshUnreachable, match=f"wrong-version.*{WAY}"):
         connect(world, old)
 
 
-def test_a_client_uses_a_member_of_0_8_without_attaching_to_it(world: World, monkeypatch) -> None:
-    answer_without_release(monkeypatch, version=6, knows_attach=True)
-    (previous,) = start(world, 1, lambda agent: None)
-    client = connect(world, previous)
-
-    async def names() -> list[str]:
-        return [member.name for member in client.node.members()]
-
-    assert world.run_in(client, names()) == [previous.name]
-    assert not ClientsExtension.of(previous.node).is_attached
+@pytest.mark.parametrize("request_fields", [{"do": "table-select"}, {"do": "table-delete", "id": "a"}])
+def test_a_table_request_of_an_outdated_client_is_refused_with_advice(request_fields: dict[str, Any]) -> None:
+    table = {"space": "main", "key": "cards", "outline": b"", "index": [], "after": None, "has_trash": None}
+    with pytest.raises(ValueError, match=r"client is too old.*upgrade it to 0\.9"):
+        dispatch.decode(msgspec.msgpack.encode({**request_fields, "table": table}), ())
+    dispatch.decode(msgspec.msgpack.encode({**request_fields, "table": {**table, "opened_strict": None}}), ())

@@ -92,15 +92,15 @@ def test_a_frame_is_of_one_mesh_and_one_purpose() -> None:
     secret = admission("m", secret="x", open=False, stretch=lambda secret, salt: secret.ljust(32)[:32])
     assert secret.tag == MESH.tag and not frame.is_authentic(secret, ED25519)  # same name, other mode
     for purpose in (b"link", b"scout", b"member", b"snapshot"):
-        assert not verify(ED25519, ALICE.id, purpose, MESH.id, frame.signed_part(), frame.signature)
-        forged = frame.raw[:-64] + ALICE.sign(purpose, MESH.id, frame.signed_part())
+        assert not verify(ED25519, ALICE.id, purpose, MESH.id, frame.stub()[:-64], frame.signature)
+        forged = frame.raw[:-64] + ALICE.sign(purpose, MESH.id, frame.stub()[:-64])
         assert not parse(forged).is_authentic(MESH, ED25519)
-    assert verify(ED25519, ALICE.id, PURPOSE, MESH.id, frame.signed_part(), frame.signature)
+    assert verify(ED25519, ALICE.id, PURPOSE, MESH.id, frame.stub()[:-64], frame.signature)
 
 
 def test_nobody_speaks_for_another() -> None:
     frame = sealed()
-    stolen = frame.raw[:-64] + BOB.sign(PURPOSE, MESH.id, frame.signed_part())
+    stolen = frame.raw[:-64] + BOB.sign(PURPOSE, MESH.id, frame.stub()[:-64])
     assert not parse(stolen).is_authentic(MESH, ED25519)
 
 

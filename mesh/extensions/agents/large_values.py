@@ -18,7 +18,7 @@ from gossamer.crdt.typed.conversion import Mismatch
 from gossamer.crdt.typed.sizes import count_typed
 from gossamer.mesh.base.errors import Busy
 from gossamer.mesh.base.waits import retry
-from gossamer.mesh.core.extension import Context, Peer
+from gossamer.mesh.core.extension import Context
 from gossamer.mesh.core.node import CoreNode
 from gossamer.mesh.messaging.content.received import Encoded, Request
 from gossamer.transport.codec import encode_value
@@ -28,14 +28,14 @@ from gossamer.transport.identity import NodeId
 VALUE_BYTES_MAX = 4 << 20  # as MessagePack: of the arguments of a call, its result, or one item of its stream
 CHUNK_BYTES = 128 << 10
 AGAIN_S = 0.1  # delay before a result is offered again to a caller that receives too many at once; a guess
-UNSORTED_VERSION = 7  # members with an earlier protocol refuse dicts whose keys are not sorted
+
 ARGUMENTS, RESULT = "mesh/call-arguments", "mesh/call-result"
 
 
-def as_message(body: Any, receiver: Peer | None) -> Encoded | None:
+def as_message(body: Any, _receiver: object = None) -> Encoded | None:
     """``body``, ready to send; None if it is too large or has no canonical form, and has to be packed instead."""
     try:
-        return Encoded(encode_value(body, keep_order=receiver is not None and receiver.version >= UNSORTED_VERSION))
+        return Encoded(encode_value(body, keep_order=True))
     except ValueRefused:
         return None
 

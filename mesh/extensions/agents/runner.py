@@ -266,7 +266,7 @@ class Runner:
             saved = [_saved_by(call)] if call.conversation and call.is_new else None
             answer = as_body(Answer(OK, value, self.running, saved, is_parts))
             # The answer under a key is stored for repeats, so it has to contain the result.
-            if (message := self._as_message(answer, request)) is None and not request.key:
+            if (message := as_message(answer)) is None and not request.key:
                 await send_result(self._node, request.sender, ask.transfer, value)
                 answer = as_body(Answer(SENT, None, self.running, saved, is_parts))
             return message or answer
@@ -313,20 +313,20 @@ class Runner:
                 yield as_body(Answer(FULL, str(failed), self.running))
                 return
             has_failed = False  # a reader may stop at any item
-            yield as_body(Answer(OK, True, self.running))  # a caller of 0.8 reads the items only after True
+            yield as_body(Answer(OK, True, self.running))
             threads.note_loop()
             async with aclosing(function.call(**given)) as items:
                 async for item in items:
                     self._require_inside(self.agent.namespace, request.sender)
                     value, is_parts = marked(within_limit(item, "the result"))
-                    if (message := self._as_message([OK, value, is_parts], request)) is not None:
+                    if (message := as_message([OK, value, is_parts])) is not None:
                         yield message
                     else:
                         await send_result(self._node, request.sender, ask.transfer, value)
                         yield [SENT, None, is_parts]
             if call.conversation and call.is_new:
                 saved = [None, _saved_by(call)]
-                yield self._as_message(saved, request) or saved
+                yield as_message(saved) or saved
         except SystemExit as raised:
             has_failed, error = True, raised
             raise threads.as_runtime_error(raised) from raised
@@ -341,9 +341,6 @@ class Runner:
             self._report(function, request, began, ask, None, error)
             del error
             self.release(function.name)
-
-    def _as_message(self, body: list[Any], request: Request[Any]) -> Encoded | None:
-        return as_message(body, self._context.peers.get(request.sender))
 
     def _report(
         self, function: Function, request: Request[Any], began: float, ask: Ask, result: Any,

@@ -38,7 +38,7 @@ class Ask(msgspec.Struct, array_like=True, frozen=True):
     acting_for: Annotated[str, Meta(max_length=256)] = ""  # the name of a client, or of the caller of a gateway
     is_in_step: bool = False
     is_in_job: bool = False  # ``call_each`` makes it
-    knows_rate_limits: bool = False  # equals ``is_in_step``. A provider of 0.8 shares a stream's pause only with it
+    knows_rate_limits: bool = False  # no provider reads it, but it keeps the later fields in their places
     is_starved: bool = False  # for this and the next, see ``reserved_slots``
     may_yield: bool = False
     wants_traceback: bool = False

@@ -146,8 +146,6 @@ class Blobs:
         await self._wait_for_mesh()
         await self._context.catch_up()
         self._context.rights.require_known(self._taken_for)
-        if self._context.members.older():
-            token = ANONYMOUS  # a keeper of an earlier release would lose it
         upload = Upload(self._shard, source, name, copies, keep_ms, token=token)
         ref = BlobRef(reference(str(name), token), name.size, await upload.run())
         self._shard.redundancy.on_sent(ref.hash, Wanted(copies, upload.until_ms), ref.copies)

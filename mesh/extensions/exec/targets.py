@@ -90,8 +90,6 @@ class Targets:
         for id in (*context.peers, *context.members.absent_disks()):
             if self._is_called(id, word) and not context.rights.may_write(id):
                 return f"nothing has run, since {word} is revoked, or has only the role reader"
-            if self._is_called(id, word) and id in context.members.older():
-                return f"nothing has run, since {word} has an earlier release: upgrade it, and add --allow-exec"
             if self._is_called(id, word):
                 return f"nothing has run, since {word} does not allow commands: start its node with --allow-exec"
         return f"nothing has run, since no member is called {word}: see `gossamer members`"

@@ -23,7 +23,6 @@ from gossamer.mesh.extensions.folders.tree import (
     check_path,
     check_size,
     count_pieces,
-    is_hidden,
     pieces_of,
 )
 from gossamer.mesh.extensions.storage.errors import BlobsFull
@@ -74,7 +73,6 @@ class Push:
             await self._catalog.refresh()
             if self._catalog.get(self._name) is None and len(self._catalog.existing()) >= FOLDERS_MAX:
                 raise FolderError(f"a mesh can have at most {FOLDERS_MAX:,} folders. Delete one first")
-            self._refuse_for_older_members()
             self._stamp = next_stamp(self._catalog.latest(self._name), self._context.now_ms())
             tree = self._plan()
             pieces = pieces_of(tree.files)
@@ -97,23 +95,6 @@ class Push:
                     f"{self._root} does not fit on the members' disks, so the folder keeps its version. {full}"
                 ) from full
             yield await self._publish(tree, blob)
-
-    def _refuse_for_older_members(self) -> None:
-        """Members of 0.8 cannot pull a version with a hidden file, and would make a private one public."""
-        members = self._context.members
-        names = ", ".join(sorted(map(members.name_of, members.older())))
-        if not names:
-            return
-        if hidden := next(filter(is_hidden, self._entries), None):
-            raise FolderError(
-                f"{hidden!r} is hidden, and members of an earlier release cannot pull such files: {names}. "
-                "Upgrade them, or leave it out with --exclude"
-            )
-        if self._private:
-            raise FolderError(
-                f"{self._root / self._private[0]} is private, and members of an earlier release would let every user "
-                f"read it: {names}. Upgrade them, leave it out with --exclude, or share it with chmod -R go+rX"
-            )
 
     def _plan(self) -> Tree:
         """The new version, in which ``_hash`` has yet to name the pieces."""

@@ -192,7 +192,7 @@ class ShareLease:
 
     def name_grantors(self) -> None:
         """Begin the lease, or let it follow the members."""
-        if self._has_disk or self._context.members.older():  # those of an earlier release grant no lease
+        if self._has_disk:
             return
         ledger = self._ledger
         named = ledger.grantors_of(ledger.space.actor)

@@ -79,8 +79,8 @@ class Reclaimer:
         try:
             await self._context.catch_up()
             while self._is_absent_holder(actor):
-                # A holder without grantors would not stop, and a member of an earlier release knows no marks.
-                if unretired(self._context, self._ledger.grantors_of(actor)) and not self._context.members.older():
+                # A holder without grantors would not stop.
+                if unretired(self._context, self._ledger.grantors_of(actor)):
                     with suppress(MeshError):
                         await self._end_lease(actor)
                 await self._pause()

@@ -100,7 +100,7 @@ def _rows(context: Context) -> list[dict[str, Any]]:
 
 
 def _stored_runs(context: Context) -> dict[tuple[str, str, str], Run]:
-    """Return the last run of each schedule, by namespace, name and agent. One with the keys of 0.8 has no agent."""
+    """Return the last run of each schedule, by namespace, name and agent. A ``SharedSchedule`` has no agent."""
     keys = [*context.space(SCHEDULES).live_keys()] if context.has_space(SCHEDULES) else []
     runs = {(*task, ""): run for task, run in shared_runs(context, keys).items()}
     for key in keys:

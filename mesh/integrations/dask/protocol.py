@@ -64,7 +64,7 @@ class Admission(Struct, frozen=True):
 
     credentials: Credentials
     settings: list[bytes]  # see ``settings.pack``
-    ignore_versions: list[str] | None = None  # None from a caller of 0.8, whose scheduler takes no refusals
+    ignore_versions: list[str]
 
 
 class Status(Struct, frozen=True):

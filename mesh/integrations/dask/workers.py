@@ -63,7 +63,7 @@ class Launch(NamedTuple):
     size: dict[str, Any]
     security: dict[str, Any]
     settings: list[bytes]
-    ignore_versions: list[str] | None
+    ignore_versions: list[str]
     sources: bytes  # a ZIP archive
     unsupported: str  # the error if Dask's workers lack the handler that ``ItemLoader`` replaces
 
@@ -104,7 +104,7 @@ def load_sibling(name: str) -> Any:
 class Refusals(WorkerPlugin):
     """Gives an item back to the scheduler if a guard finds that it would go wrong here. See ``placement.py``."""
 
-    def __init__(self, machine: str, packages: dict[str, Any] | None, working: Path) -> None:
+    def __init__(self, machine: str, packages: dict[str, Any], working: Path) -> None:
         self._machine = machine
         self._packages = packages
         self._working = working
@@ -113,8 +113,6 @@ class Refusals(WorkerPlugin):
         self._of_all: tuple[str, str] | None = None
 
     def setup(self, worker: Any) -> None:
-        if self._packages is None:
-            return
         self._worker = worker
         self._execute = worker.execute
         worker.execute = self._execute_unless_refused
@@ -129,7 +127,7 @@ class Refusals(WorkerPlugin):
     def load(self, pickled: bytes, buffers: list[memoryview], message: dict[str, Any]) -> bool:
         """Unpickle an item into its ``message``. Return False if it was given back instead."""
         key = message["key"]
-        if self._packages is not None and LOCAL_FILE_SYSTEMS.search(pickled):
+        if LOCAL_FILE_SYSTEMS.search(pickled):
             message["annotations"] = {**(message["annotations"] or {}), FILES_ANNOTATION: True}
         try:
             with distributed.utils.set_thread_state(key=key):
@@ -394,7 +392,7 @@ def show_memory_restarts() -> None:
 
 
 async def start_nanny(
-    launch: Launch, folders: Folders, packages: dict[str, Any] | None, number: int, share: dict[str, Any]
+    launch: Launch, folders: Folders, packages: dict[str, Any], number: int, share: dict[str, Any]
 ) -> Nanny:
     machine = f"{launch.machine} ({launch.host})"  # two machines can have the same name
     refusals = Refusals(machine, packages, folders.working.path)
@@ -430,12 +428,10 @@ def divide_machine(launch: Launch) -> tuple[Division, list[dict[str, Any]]]:
     return division, [first, *[share] * (division.workers - 1)]
 
 
-async def agree_on_packages(launch: Launch, folders: Folders, scheduler: Any) -> dict[str, Any] | None:
+async def agree_on_packages(launch: Launch, folders: Folders, scheduler: Any) -> dict[str, Any]:
     """Return the packages with which workers compare theirs."""
     from gossamer.mesh.integrations.dask.packages import list_packages
 
-    if launch.ignore_versions is None:
-        return None
     own = list_packages(launch.machine, launch.ignore_versions, folders.working.path)
     await scheduler.write({"op": PACKAGES_HANDLER, "packages": {module: [*package] for module, package in own.items()}})
     return dict(await scheduler.read())

@@ -232,7 +232,7 @@ def read_about(about: bytes) -> Context:
     if more and sum(len(raw) for _, raw in more) > MORE_BYTES_MAX:
         raise ValueRefused(f"unknown entries in a message's metadata may have at most {MORE_BYTES_MAX} bytes")
     if by:
-        scope = None  # a handler has none of its own, but on a node of 0.8 it passes on that of its caller
+        scope = None  # a handler has none of its own, but a stored message of format 6 may have its caller's
     return Context(trace, tuple(map(NodeId, by)), key, more, is_recorded, via, envelope, scope, task)
 
 

@@ -24,7 +24,7 @@
                                        name of a member (``quorum.py``)
     former  node                       the name of a member with a disk that no longer counts (``former_disks.py``)
     older   b"members"                 a protocol version (2 bytes), and the members with an earlier one (``older.py``)
-    absent  node, or b"clock"          left by releases up to 0.8, which timed the absences of writers
+    absent  node, or b"clock"          unused; before format 7, it timed the absences of writers
     losses  table, key                 what was lost to corruption there (``lost_data.py``)
     meta    b"probe"                   written to test whether commits succeed again
     meta    b"ready", stream           empty; ``space.ready()`` has returned on this disk (``unfinished_fetches.py``)

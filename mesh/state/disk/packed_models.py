@@ -1,7 +1,6 @@
 """Carries the schemas of tables through a backup, so that SQL can read a restored node before any program has run.
 
-They travel as records in the copy of the database, because release 0.8 refuses a backup with further files. Those
-releases ignore the records.
+They travel as records in the copy of the database, so a backup needs no further files.
 """
 
 import re

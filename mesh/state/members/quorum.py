@@ -15,7 +15,7 @@ reports. A member that no longer counts is remembered for another ``lease_s``, s
 count again.
 
 A leave is remembered for good (``leaves.py``). Incarnations order it against what the disk or a report says: it ends
-the runs up to its own, and no later one. An unknown incarnation, as in the reports and data of 0.8, counts as earlier.
+the runs up to its own, and no later one. An unknown incarnation, as in data before format 7, counts as earlier.
 """
 
 from collections.abc import Callable, Container, Iterable
@@ -191,9 +191,9 @@ class Quorum:
     def _is_outdated(self, node: NodeId, state: str) -> bool:
         """Whether a record of ``node`` with a lower incarnation than a known one is from an earlier run.
 
-        A member that was restored from a backup, or runs 0.8, may start with a lower one than it had.
+        A member that was restored from a backup may start with a lower one than it had.
         """
-        return not (state in PRESENT and (self._is_linked(node) or self.is_older(node)))
+        return not (state in PRESENT and self._is_linked(node))
 
     def _away_ns(self, status: MemberStatus) -> int:
         return 0 if _is_present(status) else self._services.env.mono() - status.since_ns

@@ -278,10 +278,9 @@ class Reports:
     def _absent(self, peer: NodeId) -> tuple[list[tuple[bytes, bool, int]], list[bytes], list[bytes], list[int]]:
         absent = self._quorum.absent(ENTRIES_MAX)
         non_voters = [key for key, _, _ in absent if not self._quorum.votes(NodeId(key))]
-        if self._quorum.is_older(peer):
-            # It would take members of its own release for older than itself, and hold features back for them.
-            return absent, non_voters, [], []
-        older = [key for key, _, _ in absent if self._quorum.is_older(NodeId(key))]
+        # An older peer would take members of its own release for older than itself, and hold features back for them.
+        is_older = self._quorum.is_older
+        older = [] if is_older(peer) else [key for key, _, _ in absent if is_older(NodeId(key))]
         return absent, non_voters, older, [self._quorum.incarnation_of(NodeId(key)) for key, _, _ in absent]
 
     def close(self) -> None:

@@ -1,4 +1,4 @@
-"""Closes the logs of departed visitors (diskless nodes), and knows whether any writer runs the previous release.
+"""Closes the logs of departed visitors (diskless nodes).
 
 A log cannot close itself. A visitor signs that it has left, and another member then closes its logs. The log of a
 visitor that is only down stays open, since it may still be writing on the other side of a partition.
@@ -17,7 +17,6 @@ from gossamer.transport.base import SECOND, Timer
 from gossamer.transport.identity import NodeId, Origin
 
 CLOSE_AFTER_NS = SECOND  # guess: the news that a node has left can overtake its last frames
-OLDER_CACHED_NS = SECOND  # each edit of a text may ask, and the answer takes a step for each member
 
 
 class Writers:
@@ -39,8 +38,6 @@ class Writers:
         self._left: set[NodeId] = set()  # the visitors that have left, and are still in the member table
         self._timer: Timer | None = None
         self._is_closed = False
-        self._has_older = False
-        self._older_until_ns = 0  # how long that answer is valid
 
     def close(self) -> None:
         """Close the logs that are due now, because after a restart this node does not know who has left."""
@@ -50,7 +47,6 @@ class Writers:
             self._on_left()
 
     def members_changed(self) -> None:
-        self._older_until_ns = 0
         if self._is_closed:
             return
         left = self._services.network.table.left_for_good()
@@ -129,13 +125,3 @@ class Writers:
         trust = self._services.trust
         is_revoked = trust is not None and trust.is_revoked(node)
         return not (node in self._left or is_revoked or self._decisions.is_retired(node))
-
-    # -- releases ----------------------------------------------------------------------------------------------------
-
-    def has_older(self) -> bool:
-        """Whether ``Quorum.older`` names a member."""
-        now = self._services.env.mono()
-        if now >= self._older_until_ns:
-            self._has_older = bool(self._quorum.older())
-            self._older_until_ns = now + OLDER_CACHED_NS
-        return self._has_older

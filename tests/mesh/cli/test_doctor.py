@@ -13,7 +13,7 @@ OLDER = """
 from gossamer.mesh.protocol import record
 from tests.mesh.cli.shop import agent
 record.PROTOCOL_VERSION = 6
-record.RELEASE = None
+record.RELEASE = 8
 """
 
 

@@ -304,14 +304,7 @@ def test_a_document_outside_of_a_mesh_keeps_the_limit_of_one_message():
         write(Document("a"), "large")
 
 
-def test_it_is_refused_until_the_last_member_of_the_previous_release_is_upgraded(world, monkeypatch):
+def test_it_reaches_a_member_of_the_previous_release(world):
     new, old = spawn(world, "new", "old")
-    with pytest.raises(ChangeTooLarge, match=r"may still run gossamer 0\.8"):
-        write(new.node.space(), "large")
-    assert shown(new.node.space(), "large") == ABSENT
-    old.stop()
-    monkeypatch.undo()
-    old.restart()
-    world.run_for(10.0)
     write(new.node.space(), "large")
     world.run_until(has_whole(old, "large"))

@@ -137,6 +137,7 @@ def test_a_leave_reaches_a_member_that_has_missed_it(days: int, restarts: bool) 
             assert not missing(world, host)
             assert {member.name for member in host.node.members()} == {"server", "laptop"}
         server.stop()
+        world.run_for(1.0)  # else its leave may still be on its way when the laptop closes its disk
         laptop.stop()
         start(world, laptop)
         assert not missing(world, laptop), "it has stored what it has learnt"
@@ -181,7 +182,7 @@ def test_an_old_leave_does_not_end_a_later_run() -> None:
 
 
 def test_a_member_that_returns_below_the_incarnation_of_its_leave_counts(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As one does that runs 0.8, or was restored from a backup."""
+    """As one does that was restored from a backup."""
     monkeypatch.setattr("gossamer.mesh.core.incarnation.StoredIncarnation.update", lambda self, incarnation: None)
     with World(seed=1, skip_idle=True) as world:
         server, _, pod, _ = miss_leaves(world, 8)
@@ -192,10 +193,12 @@ def test_a_member_that_returns_below_the_incarnation_of_its_leave_counts(monkeyp
         assert missing(world, server) == {pod_id}
 
 
-def test_a_member_of_the_previous_release_gets_no_new_form_and_revives_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_member_of_the_previous_release_gets_the_departures_and_revives_nobody(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     def sign(*arguments: Any, name: str, **options: Any) -> record.MemberRecord:
         with monkeypatch.context() as patch:
-            patch.setattr(record, "PROTOCOL_VERSION", 6 if name == "old" else 7)
+            patch.setattr(record, "PROTOCOL_VERSION", record.PROTOCOL_VERSION - (name == "old"))
             return record.sign(*arguments, name=name, **options)
 
     received = set()
@@ -214,10 +217,8 @@ def test_a_member_of_the_previous_release_gets_no_new_form_and_revives_nobody(mo
         (newcomer,) = world.spawn(names=["newcomer"])
         world.run_for(60.0)
         for host in (old, server, newcomer):
-            missing(world, host)
-        assert not missing(world, server)
-        assert not missing(world, newcomer)
-        assert {name for name, kind in received if kind == "Departed"} == {"newcomer"}
+            assert not missing(world, host)
+        assert {name for name, kind in received if kind == "Departed"} >= {"old", "newcomer"}
 
 
 @pytest.mark.parametrize("seed", sorted({*SEEDS, 9, 19}))  # in these two, a member returns that has missed a leave

@@ -1,4 +1,4 @@
-"""What removals leave on nodes: beside members of the previous release, in expiring tables, and after an erasure."""
+"""What removals leave on nodes: beside an absent older member, in expiring tables, and after an erasure."""
 
 import asyncio
 from dataclasses import dataclass
@@ -39,9 +39,9 @@ def orders(host):
     return host.node.table("orders", Order)
 
 
-def test_records_are_purged_and_elements_concealed_only_after_the_last_upgrade(world: World, monkeypatch) -> None:
+def test_records_are_purged_and_elements_concealed_beside_an_absent_older_member(world: World) -> None:
     new, old = spawn(world, "new", "old", config=CONFIG)
-    old.stop()  # it only claims the previous release, and would clean up too
+    old.stop()
 
     def left() -> list[bool]:
         snapshot = replicas(new.inside.spaces)["main"].doc.snapshot()
@@ -50,12 +50,6 @@ def test_records_are_purged_and_elements_concealed_only_after_the_last_upgrade(w
     orders(new)["customer"] = Order(1, "note", ["line"], {})
     orders(new).expire(before="d")
     new.node.set("staff", remove_wins=True).discard("eve@example.com")
-    world.run_for(CLEAN_UP_S)
-    assert left() == [True, True]
-    monkeypatch.undo()
-    old.restart()
-    world.run_for(5)
-    orders(new).expire(before="d")
     world.run_for(CLEAN_UP_S)
     assert left() == [False, False]
 

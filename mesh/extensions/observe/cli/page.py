@@ -91,7 +91,7 @@ def print_own_pages(data: Path | None, mesh: str | None, out: Output) -> bool:
             folders = [client.data]
     is_served = False
     for folder in folders:
-        with Client(folder) as client, suppress(NoNode, UnknownRequest):  # it has just stopped, or is older
+        with Client(folder) as client, suppress(NoNode, UnknownRequest):  # it has just stopped, or has no page
             if url := client.ask("page-url"):
                 _print(url, _token_of(folder), folder, out)
                 is_served = True

@@ -176,7 +176,7 @@ class CallDigested(JournalEntry, frozen=True, tag="digested"):
     target: str = ""  # the name of its function or task
     steps: tuple[str, ...] = ()  # the steps that enclose it
     handles_error: bool = False  # it was called while an exception was being handled
-    # Journals of 0.8 have one more field, of bytes.
+    # Journals of format 6 have one more field, of bytes.
 
 
 class CallDiffered(JournalEntry, frozen=True, tag="differed"):
@@ -184,7 +184,7 @@ class CallDiffered(JournalEntry, frozen=True, tag="differed"):
 
     name: str
     digests: dict[str, bytes]
-    # Journals of 0.8 have one more field, a bool.
+    # Journals of format 6 have one more field, a bool.
 
 
 class Sampled(JournalEntry, frozen=True, tag="sampled"):
@@ -562,7 +562,7 @@ class LeaseEnded(JournalEntry, frozen=True, tag="lease ended"):
     token: int
     is_lost: bool
     writes: tuple[WriteResult, ...] = ()  # of its writes with ``if_held`` outside of steps
-    is_raised: bool = False  # the exit reports a loss, which it did not in 0.8
+    is_raised: bool = False  # the exit reports a loss, which it did not in format 6
 
 
 class LockMissed(JournalEntry, frozen=True, tag="lock missed"):

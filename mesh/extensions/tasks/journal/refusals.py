@@ -60,7 +60,7 @@ def refusal_of(status: Status, command: Command) -> MeshError | None:
 def reversal_refusal(status: Status, command: Command) -> MeshError | None:
     """Return an error if ``command`` would continue a task whose handler may have reversed its work.
 
-    Only the caller checks this. Journals have such commands from 0.8, and their readers must still apply them.
+    Only the caller checks this. Stored journals have such commands, and their readers must still apply them.
     """
     names = reversed_by(status)
     match command:

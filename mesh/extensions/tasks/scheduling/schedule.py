@@ -86,7 +86,7 @@ class Schedule:
                 now_ms = await self._clock.now_ms()
                 # This is computed anew each time, since the wall clock may have been wrong at the start.
                 began_ms = now_ms - round((loop.time() - began_s) * 1000)
-                self._shared.update_switch(began_ms, now_ms)
+                self._shared.update_switch(now_ms)
                 last_ms = self._update_last(began_ms, now_ms)
                 since_ms = self._update_since(began_ms)
                 due_ms = self._cron.latest(max(last_ms, since_ms), now_ms)

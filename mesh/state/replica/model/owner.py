@@ -23,6 +23,5 @@ class ReplicaOwner:
     count_holders: Callable[[str], int]  # how many members hold a stream, including this node
     backlog_starts: Callable[[str], Mapping[Origin, int]]  # see ``Backlogs.starts``
     has_ended: Callable[[Origin], bool]  # whether the writer is a visitor that has ended
-    has_older: Callable[[], bool]  # whether a member may still run the previous release
     knows_other_disk: Callable[[], bool]  # also one that is offline
     name_of: Callable[[NodeId], str]  # also of a member that is known only from disk

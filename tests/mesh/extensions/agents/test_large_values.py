@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import ExitStack
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -14,7 +13,7 @@ from gossamer import Agent, Busy, HandlerFailed, Node, ValueRefused
 from gossamer.mesh.client import Client
 from gossamer.mesh.extensions.agents.conversation import Conversation
 from gossamer.mesh.extensions.agents.extension import AgentsExtension
-from gossamer.mesh.extensions.agents.large_values import ARGUMENTS, RESULT, VALUE_BYTES_MAX, as_message
+from gossamer.mesh.extensions.agents.large_values import ARGUMENTS, RESULT, VALUE_BYTES_MAX
 from gossamer.sim import World
 from gossamer.transport import codec
 from tests import inside
@@ -175,8 +174,3 @@ async def test_dicts_keep_their_order_both_ways(extra: Any) -> None:
             if extra is not LARGE:
                 results += [await host.call("echo", ranking, key="one") for _ in range(2)]
     assert {repr(result) for result in results} == {repr(ranking)}
-
-
-def test_a_member_of_the_previous_protocol_gets_sorted_keys() -> None:
-    raw = as_message([{"b": 1, "a": 2}], SimpleNamespace(version=6)).raw
-    assert [*codec.decode_value(raw)[0]] == ["a", "b"]

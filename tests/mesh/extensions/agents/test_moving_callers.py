@@ -177,7 +177,7 @@ def test_only_a_node_that_could_run_a_task_gets_its_answers(world: World) -> Non
 
 
 def test_a_scope_that_a_handler_has_passed_on_is_ignored() -> None:
-    """A node of 0.8 passes on the entries that it does not know."""
+    """A node of 0.8 passed on the entries that it did not know, and its stored messages may still arrive."""
     scope = KeyScope(bytes(16))
     assert read_about(Context(key="order", scope=scope).about).scope == scope
     assert read_about(Context(on_behalf_of=(NodeId(bytes(32)),), key="order", scope=scope).about).scope is None

@@ -11,9 +11,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossamer import BlobRef, KeepersUnreachable, UnknownBlob
-from gossamer.mesh.core.context_members import ContextMembers
 from gossamer.mesh.extensions.blobs import keeper, lookup, token_rows
-from gossamer.mesh.extensions.blobs.puts import Put, Puts
+from gossamer.mesh.extensions.blobs.blobs import Blobs
+from gossamer.mesh.extensions.blobs.puts import ANONYMOUS, Put, Puts
 from gossamer.mesh.extensions.blobs.wire import encode
 from gossamer.mesh.extensions.tasks.journal.values import fingerprint
 from gossamer.sim import World
@@ -191,10 +191,11 @@ def test_a_restored_header_has_its_references_at_once(world: World) -> None:
     assert world.run(listed(one.node)) == sorted(map(str, refs))
 
 
-def test_a_put_beside_an_older_member_is_a_hash_and_outlasts_later_references(world: World, monkeypatch) -> None:
+def test_a_stored_put_without_a_token_is_a_hash_and_outlasts_later_references(world: World, monkeypatch) -> None:
     (only,) = world.spawn(1)
     with monkeypatch.context() as patch:
-        patch.setattr(ContextMembers, "older", lambda members: [only.node.id])
+        send = Blobs._send
+        patch.setattr(Blobs, "_send", lambda blobs, token, *rest: send(blobs, ANONYMOUS, *rest))
         old = world.run(only.node.blobs.put(DATA))
     assert str(old) == old.hash
     assert world.run(only.node.blobs.delete(world.run(only.node.blobs.put(DATA))))

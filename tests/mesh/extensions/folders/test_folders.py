@@ -14,7 +14,6 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from gossamer import AccessDenied, NodeConfig, StateConfig
-from gossamer.mesh.core.context_members import ContextMembers
 from gossamer.mesh.extensions.folders.contents import Contents
 from gossamer.mesh.extensions.folders.errors import FolderError
 from gossamer.mesh.extensions.folders.extension import FoldersExtension
@@ -269,7 +268,7 @@ def test_a_file_that_changes_during_a_push_is_refused(source):
         read_piece(source, entry, 0)
 
 
-def test_a_hidden_file_is_pushed_only_when_all_members_can_pull_it(world, source, target, monkeypatch):
+def test_an_included_hidden_file_is_pushed_and_pulled(world, source, target):
     def push_included():
         entries = scan(source, include=[".zarray"]).entries
         world.run_in(anna, last(Push(FoldersExtension.of(anna.node), "code", source, entries, 2).run()))
@@ -278,10 +277,6 @@ def test_a_hidden_file_is_pushed_only_when_all_members_can_pull_it(world, source
     anna, ben = world.spawn(2)
     world.run_for(1.0)
     write_files(source, {"scan/.zarray": b"{}"})
-    with monkeypatch.context() as patch:
-        patch.setattr(ContextMembers, "older", lambda members: [ben.node.id])
-        with pytest.raises(FolderError, match=f"earlier release cannot pull such files: {ben.name}"):
-            push_included()
     push_included()
     pull(world, ben, target)
     assert (target / "scan/.zarray").read_bytes() == b"{}"

@@ -9,9 +9,7 @@ from random import Random
 import msgspec
 import pytest
 
-from gossamer.mesh.core.context_members import ContextMembers
 from gossamer.mesh.extensions.folders import target as target_module
-from gossamer.mesh.extensions.folders.errors import FolderError
 from gossamer.mesh.extensions.folders.tree import File, Tree
 from gossamer.sim import World
 from tests.mesh.extensions.folders.support import pull, push
@@ -114,14 +112,6 @@ def test_a_private_root_hides_the_pulled_files_but_not_the_receivers_own(course)
     course.source.chmod(0o700)
     course.send()
     assert [*map(course.mode, [".", "index.html", "notes", "exams"])] == [0o755, 0o644, 0o600, 0o700]
-
-
-def test_a_private_file_is_not_pushed_while_a_member_would_make_it_public(course, monkeypatch):
-    monkeypatch.setattr(ContextMembers, "older", lambda members: [course.world.nodes[0].node.id])
-    course.send()
-    (course.source / "notes").chmod(0o600)
-    with pytest.raises(FolderError, match="notes is private, and members of an earlier release"):
-        course.send()
 
 
 def test_a_version_without_private_paths_has_the_stored_form_of_0_8():
