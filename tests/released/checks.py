@@ -25,8 +25,6 @@ HERE = Path(__file__).resolve().parent
 LIMIT_S = 900  # only what hangs takes that long
 TEMPORARY = re.compile(re.escape(tempfile.gettempdir()) + r"/tmp[\w.]+")
 TOKEN = re.compile(r"(?<=blob-[a-z2-7]{32}-)[a-z2-7]{16}")  # the random part of a reference
-# These tables have a record that does not fit their model. Their scripts query them, which now raises by default.
-UNFIT_TABLES = {"data/0.4": "cards", "data/0.5": "sales", "data/0.6": "parcels"}
 
 
 class Failed(Exception):
@@ -88,10 +86,6 @@ def check_api(part: str) -> Iterator[str]:
 def check_data(folder: str, kind: str) -> Iterator[str]:
     """``kind`` is the name of an archive, and after a "-" another way to open it."""
     with copy_of(folder) as copy:
-        if folder in UNFIT_TABLES:
-            pass_strict_false(copy, UNFIT_TABLES[folder])
-        if (folder, kind) == ("data/0.7", "folders"):
-            pull_offline(copy)
         with tarfile.open(HERE / folder / f"{kind.partition('-')[0]}.tar.gz") as packed:
             packed.extractall(copy / "left", filter="data")
         try:
@@ -100,20 +94,6 @@ def check_data(folder: str, kind: str) -> Iterator[str]:
             yield f"{folder}/{kind} does not open: {failed}"
             return
     yield from differences(f"{folder}/{kind}", expected(folder)[kind], json.loads(output))
-
-
-def pass_strict_false(copy: Path, table: str) -> None:
-    """Take the changelog's upgrade step in the copied scripts, so that they still read all of the archive."""
-    for script in copy.glob("*.py"):
-        source = script.read_text(encoding="utf-8")
-        script.write_text(re.sub(rf'(\.table\("{table}", \w+)', r"\1, strict=False", source), encoding="utf-8")
-
-
-def pull_offline(copy: Path) -> None:
-    """Likewise for a script that pulls a folder while the other keeper is stopped."""
-    script = copy / "open_data.py"
-    source = script.read_text(encoding="utf-8")
-    script.write_text(source.replace("folder pull ", "folder pull --offline "), encoding="utf-8")
 
 
 def check_program(name: str) -> Iterator[str]:

@@ -9,14 +9,11 @@ import sys
 from dataclasses import asdict, dataclass, field
 from random import Random
 from typing import Annotated
-from unittest.mock import patch
 
 from gossamer import Counter, Node, NodeConfig, StateConfig, Text
-from gossamer.crdt import Document
 
 GC_INTERVAL_S = 0.25
 TROUBLE = ("SpaceStalled", "PeerMisbehaved", "StateDiverged", "WritesLost", "WritesRefused", "LogForked")
-DISCARDS = {"Purge", "ForgetRows", "Settle", "Concede"}  # the base classes of the operations that discard marks
 SEQUENCES = ("text", "list")
 NAMES = "ab"
 
@@ -103,37 +100,11 @@ def choose(shown: dict, rng: Random, new: str) -> list:
     return [verb, name, *(choose_splice(shown["orders"][name][verb]) if verb in ("stops", "remark") else ())]
 
 
-class Collector:
-    """Observes the garbage collection of the main space, and can suspend it."""
-
-    def __init__(self, main: Document) -> None:
-        self.discards: list[str] = []  # the path of each operation that has discarded marks
-        self.is_held = False
-        self.holds_after_barrier = False
-        write = Document.write
-        collect = Document.collect_garbage_in_steps
-
-        def noted_write(doc, op, *arguments, **options):
-            write(doc, op, *arguments, **options)
-            classes = {base.__name__ for base in type(op).__mro__}
-            if doc is main and classes & DISCARDS:
-                self.discards.append(repr(op.path))
-            elif doc is main and "Barrier" in classes and op.asks and self.holds_after_barrier:
-                self.is_held = True
-
-        def held_collect(doc, **options):
-            return iter(()) if self.is_held else collect(doc, **options)
-
-        patch.object(Document, "write", noted_write).start()
-        patch.object(Document, "collect_garbage_in_steps", held_collect).start()
-
-
 class Editor:
     def __init__(self, node: Node, trouble: list[str]) -> None:
         self.node = node
         self.space = node.space()
         self.trouble = trouble
-        self.collector: Collector
 
     async def identity(self) -> dict:
         return {"id": self.node.id.hex(), "actor": self.space.actor, "addresses": list(self.node.addresses)}
@@ -155,39 +126,15 @@ class Editor:
     async def edit(self, *edit) -> dict:
         """Make an edit. Return it with the state before it, and the count of own operations after it."""
         before = await self.state()  # which does not yield to the event loop
-        is_beside_old = getattr(self.space._doc, "has_older_replicas", lambda: True)()  # an old node lacks that
         perform(self.space, *edit)
         actor = self.space.actor
         count = self.space.clock.get(actor, 0)
         await self.space.flush()
         await asyncio.sleep(0.002)  # so that the next edit has a later timestamp, on any node
-        return {"edit": edit, "before": before, "actor": actor, "count": count, "is_beside_old": is_beside_old}
+        return {"edit": edit, "before": before, "actor": actor, "count": count}
 
     async def edit_randomly(self, seed: float, new: str) -> dict:
         return await self.edit(*choose(view(self.space), Random(seed), new))
-
-    # -- only on the previous release
-
-    async def observe_collection(self) -> None:
-        self.collector = Collector(self.space._doc)
-
-    async def discards(self) -> list[str]:
-        return self.collector.discards
-
-    async def has_answers(self, actors: list[str]) -> bool:
-        """Whether these actors have answered the current round, if there is one."""
-        doc = self.space._doc
-        return doc._gc_round is None or {*actors} <= {doc.actors.names[index] for index in doc._gc_round.answered}
-
-    async def hold(self) -> None:
-        self.collector.is_held = True
-
-    async def is_held(self) -> bool:
-        return self.collector.is_held
-
-    async def release(self, until_barrier: bool) -> None:
-        self.collector.is_held = False
-        self.collector.holds_after_barrier = until_barrier
 
 
 async def main(name: str, *addresses: str) -> None:

@@ -24,7 +24,7 @@ RELEASES = sorted(f"data/{file.parent.name}" for file in HERE.glob("data/*/expec
 DATA = [f"{release}/{kind}" for release in RELEASES for kind in expected(release)]
 PROGRAMS = [f"programs/{name}" for name in expected("programs")]
 
-# What `.ci/run` selects with `-k gate`. Releases 0.1 to 0.6 have the formats 1 to 6, and 0.7 and 0.8 also have 6.
+# What `.ci/run` selects with `-k gate`. Releases 0.1 to 0.5 have the formats 1 to 5, 0.6 to 0.8 have 6, and 0.9 has 7.
 GATE = {
     *API,
     "data/0.1/killed",
@@ -33,17 +33,23 @@ GATE = {
     "data/0.4/tables",
     "data/0.5/killed",
     "data/0.6/rows",
-    *(part for part in DATA if part.startswith("data/0.8/")),
+    "data/0.8/tasks",
+    *(f"data/0.9/{kind}" for kind in ("sql", "killed", "backup", "apart", "tables", "blobs", "each", "tasks")),
 }
-MODULES = {  # the optional one that a part needs
+MODULES = {  # the optional ones that a part needs
     "data/0.2/a2a": "a2a",
     "data/0.3/a2a": "a2a",
     "data/0.4/a2a": "a2a",
     "data/0.4/yjs": "pycrdt",
     "data/0.7/backup": "pyrage",
+    "data/0.9/club": "alembic",
     "programs/a2a_clients.py": "a2a",
     "programs/cluster.py": "distributed",
     "programs/mcp_clients.py": "mcp",
+    "programs/sql_alembic.py": "alembic",
+    "programs/sql_async.py": "sqlalchemy",
+    "programs/sql_orm.py": "sqlalchemy",
+    "programs/sql_pandas.py": "pandas sqlalchemy",
     "programs/vault.sh": "pyrage",
     "programs/yjs_notes.py": "pycrdt",
 }
@@ -56,9 +62,8 @@ def has_postgres():
 
 def cases(parts):
     for part in parts:
-        marks = []
-        if part in MODULES and not find_spec(MODULES[part]):
-            marks.append(pytest.mark.skip(f"{MODULES[part]} is not installed"))
+        missing = [module for module in MODULES.get(part, "").split() if not find_spec(module)]
+        marks = [pytest.mark.skip(f"{module} is not installed") for module in missing]
         if part == NEEDS_POSTGRES and not has_postgres():
             marks.append(pytest.mark.skip("PostgreSQL is not installed"))
         yield pytest.param(part, id=f"{part}-gate" if part in GATE else part, marks=marks)

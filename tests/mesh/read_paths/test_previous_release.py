@@ -3,6 +3,7 @@
 import os
 import pickle
 import subprocess
+import sys
 from contextlib import ExitStack, contextmanager
 from dataclasses import make_dataclass
 from datetime import date
@@ -11,9 +12,10 @@ from random import Random
 import pytest
 
 from gossamer import Client, Node, Range
-from tests.mesh.read_paths.oracle import RAISES, STORED, Oracle
-from tests.mesh.read_paths.other_release import SECRET, keep_to_earlier_values, probe_of
+from tests.mesh.read_paths.oracle import STORED, Oracle
+from tests.mesh.read_paths.other_release import SECRET, probe_of
 from tests.mesh.read_paths.places import Place
+from tests.released.checks import run
 from tests.released.conftest import previous_python as previous_python
 from tests.test_docs import ROOT
 
@@ -25,11 +27,6 @@ import runpy, sys
 sys.path.append({str(ROOT)!r})
 runpy.run_module("{__package__}.other_release", run_name="__main__")
 """
-
-
-@pytest.fixture(autouse=True)
-def earlier_values(monkeypatch):
-    keep_to_earlier_values(monkeypatch.setitem)
 
 
 @contextmanager
@@ -46,10 +43,6 @@ def earlier(python, folder, *arguments):
 def send(process, value):
     pickle.dump(value, process.stdin)
     process.stdin.flush()
-
-
-def is_plain(probe, stored):
-    return not probe.version.has_code and not Oracle(probe, stored).invalid()
 
 
 def drawn_records(rng):
@@ -73,10 +66,7 @@ def test_a_client_reads_from_an_earlier_member(tmp_path, previous_python, seed):
             probe = probe_of(number, stored)
             oracle = Oracle(probe, stored)
             for read, outcome in place.call("read", probe).items():
-                if read != "sql" or is_plain(probe, stored):
-                    assert outcome == oracle.expected(read), (read, probe, stored)
-                elif probe.strict is not False:  # the member can show neither unfit nor converted records
-                    assert outcome in (oracle.expected(read), RAISES), (probe, stored)
+                assert outcome == oracle.expected(read), (read, probe, stored)
 
 
 def test_records_that_lack_a_new_field_count_once_through_an_earlier_member(tmp_path, previous_python):
@@ -109,7 +99,37 @@ def test_an_earlier_client_gets_the_answers_of_its_own_release(tmp_path, previou
             for client in clients:
                 send(client, number)
             before, after = (pickle.load(client.stdout) for client in clients)
-            if not is_plain(probe, stored):
-                del before["sql"]  # it follows the member's rules for unfit records
-            if probe.version.validator != "converts":  # for which a member of 0.8 has compared the stored values
-                assert before.items() <= after.items(), (probe, stored)
+            assert before == after, (probe, stored)
+
+
+# A client of 0.9 wraps the writes of a table with ``unique``, and has other tags for a table with a trash.
+EARLIER_WRITES = f"""
+import dataclasses, sys
+from gossamer import Client, Duplicate
+
+User = dataclasses.make_dataclass("User", [("email", str)])
+with Client(sys.argv[1], secret={SECRET!r}) as client:
+    users = client.table("users", User, unique="email")
+    users["ann"] = User("a")
+    try:
+        users["bob"] = User("a")
+    except Duplicate:
+        print(*users)
+    notes = client.table("notes", User, trash=True)
+    notes.update(dict.fromkeys("ab", User("n")))
+    del notes["a"]
+    with client.batch() as batch:
+        batch.delete(notes, "b")
+    print(*notes.deleted())
+"""
+
+
+@pytest.mark.parametrize("is_client_earlier", [True, False], ids=["an earlier client", "an earlier member"])
+def test_unique_fields_and_the_trash_work_between_releases(tmp_path, previous_python, is_client_earlier):
+    with ExitStack() as exits:
+        if is_client_earlier:
+            address = exits.enter_context(Node(listen="127.0.0.1:0", discovery=False, secret=SECRET)).addresses[0]
+        else:
+            address = pickle.load(exits.enter_context(earlier(previous_python, tmp_path, "member")).stdout)
+        python = previous_python if is_client_earlier else sys.executable
+        assert run(python, "-c", EARLIER_WRITES, address, cwd=tmp_path, python=python) == "ann\na b\n"
