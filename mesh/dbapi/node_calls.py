@@ -129,7 +129,7 @@ class NodeCalls:
         after = partial(self._client._tables.latest_writes.get, self._space)
         self._is_settled = True
         # It may continue, since the file's token tells whether that is current.
-        turn = self._turn = held_turn(self._client._connection(), self._space, after, True, may_continue=True)
+        turn = self._turn = held_turn(self._client._connection(), self._space, after, may_continue=True)
         await turn.begun()
 
     def release_turn(self) -> None:

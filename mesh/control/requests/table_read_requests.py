@@ -121,7 +121,7 @@ class SearchRequest(IndexRead, frozen=True, kw_only=True):
     offset: Count = 0
     only_ids: bool = False
     after: str | None = None
-    checked: tuple[str, ...] = ()
+    checked: tuple[str, ...] | None = ()  # a client of 0.9 sends None with ``changed_since``
     is_partial: bool = False
     without: tuple[str, ...] = ()
     known_at: Position | None = None
@@ -150,12 +150,13 @@ class SearchRequest(IndexRead, frozen=True, kw_only=True):
         limit = None if self.limit is None else max(0, self.limit - self.offset)
         query = Query(conditions, self.order, self.is_descending, self.offset, limit)
         summed = self.field if self.result == "sum" and not self.is_partial else None
-        for name in (*query.fields, *self.checked, *([] if summed is None else [summed])):
+        checked = [*(self.checked or ())]
+        for name in (*query.fields, *checked, *([] if summed is None else [summed])):
             if name not in stored_columns(model):
                 raise InvalidValue(f"the model's schema has no column {name!r:.80}")
         result: Any = "ids" if self.only_ids and self.result == "records" else self.result
         without = [*dict.fromkeys((*self.without, *changed))] if changed else self.without
-        return Search(result, query, summed, [*self.checked], self.is_partial, without, self.after)
+        return Search(result, query, summed, checked, self.is_partial, without, self.after)
 
 
 class Select(SearchRequest, frozen=True, tag="table-select"):
