@@ -176,8 +176,8 @@ def edge_beside_tombstones(store: SequenceStore, index: int) -> int:
 
 def place_as_in_its_release(handle: SequenceHandle, store: SequenceStore | None, index: int) -> Place:
     """Stand in for ``SequenceHandle._place``. Only an ``OldDocument`` that has seen a barrier gets another result."""
-    doc = handle._doc
-    if store is None or not isinstance(doc, OldDocument) or not doc._root.forgets:
+    doc = inside.doc(handle)
+    if store is None or not isinstance(doc, OldDocument) or not inside.root(doc).forgets:
         return USUAL_PLACE(handle, store, index)
     author = store.authors.get(doc.index)
     if author is not None and store.spans.is_end_of(author.tail, index):
@@ -186,8 +186,8 @@ def place_as_in_its_release(handle: SequenceHandle, store: SequenceStore | None,
 
 
 # A document does not choose the classes of its handles, so a subclass cannot override this.
-USUAL_PLACE = SequenceHandle._place
-SequenceHandle._place = place_as_in_its_release
+USUAL_PLACE = inside.place(SequenceHandle)
+inside.put(SequenceHandle, place=place_as_in_its_release)
 
 
 def discard_all(doc: Document) -> int:

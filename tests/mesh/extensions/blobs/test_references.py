@@ -12,7 +12,6 @@ from hypothesis import strategies as st
 
 from gossamer import BlobRef, KeepersUnreachable, UnknownBlob
 from gossamer.mesh.extensions.blobs import keeper, lookup, token_rows
-from gossamer.mesh.extensions.blobs.blobs import Blobs
 from gossamer.mesh.extensions.blobs.puts import ANONYMOUS, Put, Puts
 from gossamer.mesh.extensions.blobs.wire import encode
 from gossamer.mesh.extensions.tasks.journal.values import fingerprint
@@ -194,8 +193,7 @@ def test_a_restored_header_has_its_references_at_once(world: World) -> None:
 def test_a_stored_put_without_a_token_is_a_hash_and_outlasts_later_references(world: World, monkeypatch) -> None:
     (only,) = world.spawn(1)
     with monkeypatch.context() as patch:
-        send = Blobs._send
-        patch.setattr(Blobs, "_send", lambda blobs, token, *rest: send(blobs, ANONYMOUS, *rest))
+        patch.setattr("gossamer.mesh.extensions.blobs.blobs.new_token", lambda rng: ANONYMOUS)
         old = world.run(only.node.blobs.put(DATA))
     assert str(old) == old.hash
     assert world.run(only.node.blobs.delete(world.run(only.node.blobs.put(DATA))))
