@@ -129,7 +129,7 @@ class NodeCalls:
         after = partial(self._client._tables.latest_writes.get, self._space)
         self._is_settled = True
         # It may continue, since the file's token tells whether that is current.
-        turn = self._turn = held_turn(self._client._connection(), self._space, after, True, may_continue=True)
+        turn = self._turn = held_turn(self._client._connection(), self._space, after, may_continue=True)
         await turn.begun()
 
     def release_turn(self) -> None:
@@ -156,7 +156,8 @@ class NodeCalls:
             raise TryAgain("the transaction has lost its turn, since its client was stopped")
         connection = self._client._connection()
         await connection.watches_begun()
-        request = CommitDeclared(held.turn.token, changeset, table=Target(self._space, CATALOG, _CATALOG_OUTLINE))
+        catalog = Target(self._space, CATALOG, _CATALOG_OUTLINE, opened_strict=None)
+        request = CommitDeclared(held.turn.token, changeset, table=catalog)
         self._is_settled = False
         await send_write(connection, self._client._tables, request, "commit")
         self._is_settled = True
