@@ -208,7 +208,7 @@ class Caller:
             is_in_once=bool(ONCE_CALL_S.get()),
         )
         if ask.is_in_step:
-            ask = replace(ask, knows_rate_limits=True, is_starved=tries.is_starved_step)
+            ask = replace(ask, is_starved=tries.is_starved_step)
         if tries.assignment is not None:
             ask = tries.assignment.marked(ask)
         if (conversation := selector.conversation) is not None:
@@ -221,7 +221,7 @@ class Caller:
                 observed=plain(within_limit(conversation.observed, "the conversation")),
                 interrupted=conversation.interrupted,
             )
-        if (message := as_message(as_body(ask), self._context.peers.get(node))) is not None:
+        if (message := as_message(as_body(ask))) is not None:
             return message
         transfer.arguments = pack(ask.arguments, "the arguments")
         return as_body(replace(ask, arguments=None, is_large=True))

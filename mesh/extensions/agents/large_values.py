@@ -32,7 +32,7 @@ AGAIN_S = 0.1  # delay before a result is offered again to a caller that receive
 ARGUMENTS, RESULT = "mesh/call-arguments", "mesh/call-result"
 
 
-def as_message(body: Any, _receiver: object = None) -> Encoded | None:
+def as_message(body: Any) -> Encoded | None:
     """``body``, ready to send; None if it is too large or has no canonical form, and has to be packed instead."""
     try:
         return Encoded(encode_value(body, keep_order=True))
