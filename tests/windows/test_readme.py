@@ -32,7 +32,10 @@ class WindowsReader(Reader):
         subprocess.run([sys.executable, "-m", "venv", "--without-pip", self.scripts.parent], check=True)
         (self.scripts.parent / "Lib/site-packages/dependencies.pth").write_text(sysconfig.get_path("purelib"))
         pip = [self.scripts / "python.exe", "-m", "pip", "--isolated", "install", "--quiet", "--no-compile"]
-        subprocess.run([*pip, "--no-index", "--no-build-isolation", "."], cwd=ROOT, check=True)
+        # Under Wine, this is Python 3.14.
+        subprocess.run(
+            [*pip, "--no-index", "--no-build-isolation", "--ignore-requires-python", "."], cwd=ROOT, check=True
+        )
         assert (self.scripts / "gossamer.exe").exists()
 
     def type(self, command, *expected):
