@@ -12,8 +12,11 @@ CONSTRAINTS := constraints.txt
 SERVICES := .venv-services
 WINDOWS := .venv-windows
 VM := .venv-vm
+# atheris and Ray have no build for Python 3.15, so these two environments have 3.14.
+FUZZ := .venv-fuzz
+RAY := .venv-ray
 # The previous release, named for its commit.
-PREVIOUS := .venv-d6a887104
+PREVIOUS := .venv-2f9621c4b
 PYTHON ?= $(shell for p in python3.15 python3 python; do \
             $$p -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 15))' 2>/dev/null \
             && { echo $$p; break; }; done)
@@ -25,7 +28,7 @@ SUPPORTED := >=3.15
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help demo test test-all test-releases test-previous test-regressions test-services test-windows test-vm coverage
-.PHONY: durations constraints soak fuzz lint docs bench performance format clean
+.PHONY: durations constraints soak fuzz lint docs bench bench-ray performance format clean
 .SILENT:
 
 help:
@@ -37,16 +40,17 @@ help:
 	echo "make test-regressions  whole programs that once met a fault, or that a fix could have broken"
 	echo "make test-services     the tests with outside servers, for those that are installed (.ci/install-services $(SERVICES))"
 	echo "make test-windows      the tests that apply to Windows, under Wine (Linux on x86-64, with micromamba)"
-	echo "make test-vm           systemd, Docker, Kubernetes and power failures on an emulated machine; slow (Debian on x86-64, as root)"
+	echo "make test-vm           systemd, Docker, Kubernetes and power failures on an emulated machine; slow (Debian on x86-64, root, micromamba)"
 	echo "make coverage          the lines that the fast tests run, or those of TESTS=…, as a table and in htmlcov/"
 	echo "make durations         times all tests, and chooses the fast ones anew"
 	echo "make constraints       pins new dependencies in constraints.txt, with uv; UPGRADE=1 also raises the others"
 	echo "make soak              the long tests of TESTS=…, each for SECONDS_EACH=120 with new seeds; some need root"
-	echo "make fuzz              fuzzes the parsers for FUZZ_SECONDS=600 (Linux on x86-64; atheris needs PYTHON=python3.14 VENV=.venv-3.14)"
+	echo "make fuzz              fuzzes the parsers for FUZZ_SECONDS=600 (Linux on x86-64; on Python 3.14, as atheris needs)"
 	echo "make lint              ruff and mypy"
 	echo "make docs              the manual and the API reference, as a site in site/"
-	echo "make bench             measurements, each beside its reference (Ray needs PYTHON=python3.14 VENV=.venv-3.14)"
-	echo "make performance       writes docs/reference/performance.md from one run; about an hour on an idle Linux machine"
+	echo "make bench             measurements, each beside its reference, except Ray, which has no build for Python 3.15"
+	echo "make bench-ray         calls and tasks beside Ray, on Python 3.14"
+	echo "make performance       writes docs/reference/performance.md from one run, on Python 3.14 for Ray; about an hour on an idle Linux machine"
 
 demo: $(READY)
 	$(BIN)/gossamer demo
@@ -102,8 +106,8 @@ soak: $(VENV)/.adapters
 	GOSSAMER_PATIENCE=1 GOSSAMER_KILLS=100 GOSSAMER_TASKS=10000 $(BIN)/python -m pytest -m 'services or not services' --timeout 3600 \
 	  --seconds-each $(SECONDS_EACH) $(TESTS)
 
-fuzz: $(STAMP)
-	$(BIN)/python -m tests.fuzz --seconds $${FUZZ_SECONDS:-600}
+fuzz: $(FUZZ)/.installed
+	$(FUZZ)/bin/python -m tests.fuzz --seconds $${FUZZ_SECONDS:-600}
 
 lint: $(STAMP)
 	$(BIN)/ruff check .
@@ -122,8 +126,11 @@ format: $(STAMP)
 bench: $(STAMP) $(VENV)/.bench
 	$(BIN)/python -m bench
 
-performance: $(VENV)/.bench
-	$(BIN)/python -m bench.performance
+bench-ray: $(RAY)/.installed
+	$(RAY)/bin/python -m bench agents tasks
+
+performance: $(RAY)/.installed
+	$(RAY)/bin/python -m bench.performance
 
 clean:
 	rm -rf .venv* .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage htmlcov dist site
@@ -152,10 +159,8 @@ $(FAST): $(READY)
 $(STAMP): $(READY)
 	echo "make: installing what all tests and checks need, once" >&2
 	$(INSTALL) --editable '.[dev]'
-	for extra in fuzz others; do \
-	  $(INSTALL) --only-binary loro --only-binary pycrdt --only-binary atheris --editable ".[$$extra]" \
-	    || echo "make: the extra '$$extra' has no wheels for this Python; the tests that need it are skipped" >&2; \
-	done
+	$(INSTALL) --only-binary loro --only-binary pycrdt --editable '.[others]' \
+	  || echo "make: the extra 'others' has no wheels for this system; the tests that need it are skipped" >&2
 	touch $(FAST) $(STAMP)
 
 $(VENV)/.adapters: $(STAMP)
@@ -173,7 +178,17 @@ $(VENV)/.bench: $(STAMP)
 	$(filter-out $(PINNED),$(INSTALL)) --editable '.[bench]'
 	touch $(VENV)/.bench
 
-$(WINDOWS)/.installed: pyproject.toml .ci/install-windows
+$(FUZZ)/.installed: pyproject.toml $(CONSTRAINTS) .ci/install-3.14
+	echo "make: installing atheris and gossamer for Python 3.14 into $(FUZZ), once" >&2
+	$(PINNED) .ci/install-3.14 $(FUZZ) fast-tests,fuzz
+	touch $@
+
+$(RAY)/.installed: pyproject.toml .ci/install-3.14
+	echo "make: installing Ray, the other rivals and gossamer for Python 3.14 into $(RAY), once" >&2
+	.ci/install-3.14 $(RAY) bench,dev
+	touch $@
+
+$(WINDOWS)/.installed: pyproject.toml constraints.txt .ci/install-windows
 	echo "make: installing Wine, and Python for Windows into $(WINDOWS), once" >&2
 	.ci/install-windows $(WINDOWS)
 	touch $(WINDOWS)/.installed
@@ -182,5 +197,5 @@ $(PREVIOUS)/.installed: .venv-%/.installed:
 	echo "make: installing the release $* into $(@D), once" >&2
 	$(PYTHON) -m venv $(@D)
 	git archive --prefix=source/ $* | tar -x -C $(@D)
-	$(@D)/bin/pip install --quiet --no-compile --constraint constraints.txt './$(@D)/source[a2a,mcp,test]'
+	$(@D)/bin/pip install --quiet --no-compile --constraint constraints.txt './$(@D)/source[a2a,mcp,test]' sqlalchemy
 	touch $@

@@ -1,4 +1,4 @@
-# What .ci/run, .ci/full and .ci/stage share.
+# What .ci/run, .ci/full, .ci/stage and .ci/install-3.14 share.
 cd "$(dirname "$0")/.."
 export CI=true
 exec </dev/null
@@ -33,7 +33,7 @@ make_work_folder() {
     chmod o+x "$work" # servers run as other users
 }
 
-# The Makefile prefers uv, which installs in seconds, and can choose the lowest versions.
+# The Makefile prefers uv, which installs in seconds.
 use_uv() {
     if ! .venv-uv/bin/uv --version >/dev/null 2>&1; then
         python3.15 -m venv --clear .venv-uv

@@ -9,7 +9,7 @@ import pytest
 
 pytest.importorskip("PyInstaller")
 if sys.platform == "linux" and not any(Path(sysconfig.get_config_var("LIBDIR")).glob("libpython3*.so*")):
-    pytest.skip("this Python has no shared library; the stage `oldest` runs it", allow_module_level=True)
+    pytest.skip("this Python has no shared library; the stage `pyinstaller` runs it", allow_module_level=True)
 
 PROGRAM = """
 import asyncio

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 CI = Path(__file__).parent.parent / ".ci"
-MAIN = ["gate", "cases", "slow", "properties", "releases", "regressions", "newest", "oldest", "scale"]
+MAIN = ["gate", "cases", "slow", "properties", "releases", "regressions", "newest", "pyinstaller", "scale"]
 STAGE = """
 echo "$1" >>../started
 test ! -f "../$1" || . "../$1"

@@ -85,17 +85,15 @@ def test_real_signatures_tell_the_same_story() -> None:
 @pytest.mark.slow
 def test_one_seed_is_one_trace_in_unlike_processes() -> None:
     program = "from tests.sim.test_end_to_end import story; print(story(7)[0])"
-    interpreters = [sys.executable, *os.environ.get("GOSSAMER_PYTHONS", "").split()]
     hashes = {
         subprocess.run(
-            [python, "-c", program],
+            [sys.executable, "-c", program],
             env={**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONMALLOC": allocator},
             capture_output=True,
             check=True,
             text=True,
             cwd=ROOT,
         ).stdout.strip()
-        for python in interpreters
         for hash_seed, allocator in (("1", "malloc"), ("2", "pymalloc"))
     }
     assert hashes == {story(7)[0]}

@@ -335,18 +335,16 @@ def test_the_hash_of_a_trace_has_every_packet_whether_lines_are_kept_or_not() ->
     assert len({hash_of(b"one"), hash_of(b"two"), hash_of(b"one", after=1e-9)}) == 3
 
 
-def test_the_trace_is_the_same_in_other_processes_and_on_other_pythons() -> None:
-    others = os.environ.get("GOSSAMER_PYTHONS", "").split()  # other interpreters that have the dependencies
+def test_the_trace_is_the_same_in_other_processes() -> None:
     program = "from tests.sim.test_world import story; print(story(3).split()[0])"
     hashes = {
         subprocess.run(
-            [python, "-c", program],
+            [sys.executable, "-c", program],
             env={**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONMALLOC": allocator, "PYTHONPATH": str(ROOT)},
             capture_output=True,
             check=True,
             text=True,
         ).stdout.strip()
-        for python in (sys.executable, *others)
         for hash_seed, allocator in (("1", "malloc"), ("2", "pymalloc"))
     }
     assert hashes == {story(3).split()[0]}
