@@ -68,7 +68,8 @@ REFERENCES = {  # module: distribution
 def run(names: Sequence[str], *, as_json: bool = False, is_large: bool = False) -> int:
     """Run the named benches. Returns 0 if all of them succeed, else 1."""
     notes = sys.stderr if as_json else sys.stdout
-    absent = [name for module, name in REFERENCES.items() if find_spec(module) is None]
+    # Ray cannot be installed on Python 3.15, so the benches that use it give their own advice.
+    absent = [name for module, name in REFERENCES.items() if module != "ray" and find_spec(module) is None]
     if absent:
         print(
             f"not installed, so not compared: pip install {' '.join(absent)}",

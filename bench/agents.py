@@ -28,6 +28,7 @@ LATENCY = "call, p50"
 RATE = f"calls, {IN_FLIGHT} at once"
 REQUEST = "request"
 RAY = "Ray"
+WITHOUT_RAY = "Ray is left out, since it has no build for Python 3.15: `make bench-ray` measures it on 3.14"
 
 
 class Called(Gossamer):
@@ -153,8 +154,7 @@ async def main() -> None:
         Line("their rate, in requests", seen.ratio(RATE, REQUEST), "x", at_least=RATE_MIN),
     ]
     notes = [f"medians of {ROUNDS} rounds; bodies of {BODY_BYTES + 2} bytes; Ray neither signs nor encrypts"]
-    missing = "ray is not installed: pip install '.[bench]' in the gossamer checkout"
-    show("agents", lines, notes if has_ray else [*notes, missing])
+    show("agents", lines, notes if has_ray else [*notes, WITHOUT_RAY])
 
 
 if __name__ == "__main__":
