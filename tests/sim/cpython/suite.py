@@ -98,7 +98,8 @@ def on_linux(name):
 def on_a_host(name):
     try:
         with World(seed=0) as world:
-            host = world.host("app", "case.py", args=[name], share=["tests"])
+            # Where `test` comes from PYTHONPATH, each process would otherwise load its own copy, as it does of an app.
+            host = world.host("app", "case.py", args=[name], share=["test", "tests"])
             world.run_until(lambda: host.exit_code is not None, within=VIRTUAL_LIMIT_S)
             verdict = host.path("verdict").read_text()
     except NotReached as error:
