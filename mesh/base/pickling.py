@@ -16,17 +16,18 @@ from typing import Any, NoReturn, TypeAliasType, TypeVar
 
 import msgspec
 
-from gossamer.crdt.typed.hints import substituted
+from gossamer.crdt.typed.hints import annotations_of, substituted
 from gossamer.mesh.base.lazy_imports import is_lazy, resolve_global
 
 _SENTINEL: Any = getattr(builtins, "sentinel", None)  # Python 3.14 lacks it
+_sentinels: dict[str, Any] = {}  # those of the script, by name, since programs compare them by identity
 
 type _State = tuple[dict[str, Any], dict[str, Any]]  # the attributes of a function, and its slots
 
 
 @cache
 def adapt_cloudpickle() -> None:
-    """Change cloudpickle for this process, once."""
+    """Change cloudpickle for this process, once. A receiver that needs this module does so too, for its results."""
     from cloudpickle import cloudpickle
 
     cloudpickle._function_getstate = partial(_state_of, cloudpickle._function_getstate)
@@ -94,6 +95,7 @@ def _reduce_alias(alias: TypeAliasType) -> Any:
 
 def _alias(name: str, parameters: tuple[Any, ...], evaluate: Callable[[Format], Any]) -> Any:
     """Define the alias again. Only the statement defers its value, which may refer to the alias itself."""
+    adapt_cloudpickle()
 
     def value(*own_parameters: Any) -> Any:
         return substituted(evaluate(Format.VALUE), dict(zip(parameters, own_parameters, strict=True)))
@@ -105,13 +107,15 @@ def _alias(name: str, parameters: tuple[Any, ...], evaluate: Callable[[Format], 
 
 
 def _reduce_sentinel(value: Any) -> Any:
-    is_of_script = value.__module__ in ("__main__", __name__)  # Dask's scheduler sends on the copy that it has read
-    return (_sentinel, (value.__name__,)) if is_of_script else value.__reduce__()
+    if value.__module__ not in ("__main__", __name__):  # the second is that of a copy, which a worker may send back
+        return value.__reduce__()
+    _sentinels.setdefault(value.__name__, value)
+    return _sentinel, (value.__name__,)
 
 
-@cache  # programs compare them by identity
 def _sentinel(name: str) -> Any:
-    return _SENTINEL(name)
+    adapt_cloudpickle()
+    return _sentinels.setdefault(name, _SENTINEL(name))
 
 
 def _reduce_type_parameter(original: Callable[[TypeVar], Any], parameter: TypeVar) -> Any:
@@ -122,30 +126,43 @@ def _reduce_type_parameter(original: Callable[[TypeVar], Any], parameter: TypeVa
 
 
 def _reduce_class(original: Callable[[type], tuple[Any, ...]], cls: type) -> tuple[Any, ...]:
-    """Correct how cloudpickle copies a class. It knows neither the cache that msgspec puts on one, nor structs."""
+    """Correct how cloudpickle copies a class.
+
+    It drops annotations that were not evaluated yet, and knows neither structs nor msgspec's cache on a class.
+    """
+    from cloudpickle import cloudpickle
+
     create, arguments, (attributes, slots), *rest = original(cls)
-    omitted = {"__msgspec_cache__"}
+    omitted = {"__msgspec_cache__", "__annotations_cache__"}
     if issubclass(cls, msgspec.Struct):
         omitted.update(cls.__struct_fields__)
         config = cls.__struct_config__
         options = {name: getattr(config, name) for name in dir(config) if not name.startswith("_")}
-        fields = msgspec.structs.fields(cls)
+        fields = [msgspec.structs.replace(field, type=Any) for field in msgspec.structs.fields(cls)]
         create = partial(_define_struct, bases=cls.__bases__, kw_only=len(cls.__match_args__) < len(fields), **options)
-        arguments = (
-            cls.__name__,
-            [msgspec.structs.replace(field, type=Any) for field in fields],
-            "__post_init__" in attributes,
-        )
+        arguments = (cls.__name__, fields, "__post_init__" in attributes, cloudpickle._get_or_create_tracker_id(cls))
     attributes = {name: value for name, value in attributes.items() if name not in omitted}
+    if annotations := annotations_of(cls):
+        attributes["__annotations__"] = annotations
     return create, arguments, (attributes, slots), *rest
 
 
-def _define_struct(name: str, fields: list[msgspec.structs.FieldInfo], has_post_init: bool, **options: Any) -> type:
-    """Return a struct without its methods and annotations, which may refer to it and are added later."""
+def _define_struct(
+    name: str, fields: list[msgspec.structs.FieldInfo], has_post_init: bool, tracker: str, **options: Any
+) -> Any:
+    """Return a struct without its methods and annotations, which may refer to it and are added later.
+
+    A process that already has the class of this ``tracker`` keeps it, so that results have the script's own class.
+    """
+    from cloudpickle import cloudpickle
+
+    adapt_cloudpickle()
     declared = []
     for field in fields:
         defaults = {"default": field.default, "default_factory": field.default_factory}
         declared.append((field.name, Any, msgspec.field(name=field.encode_name, **defaults)))
     # msgspec looks this method up only when the class is created.
     namespace = {"__post_init__": lambda self: type(self).__post_init__(self)} if has_post_init else {}
-    return msgspec.defstruct(name, declared, namespace=namespace, **options)
+    return cloudpickle._lookup_class_or_track(
+        tracker, msgspec.defstruct(name, declared, namespace=namespace, **options)
+    )

@@ -45,7 +45,7 @@ LAZY from helpers.numbers import twice
 lazy import not_installed
 lazy from only_for_checkers import Table
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, TypedDict
+from typing import TYPE_CHECKING, NamedTuple, TypedDict
 import msgspec
 
 if TYPE_CHECKING:
@@ -66,6 +66,15 @@ class Price:
 
     def half(self, among: Sequence[int] = ()) -> str:
         return str(Fraction(self.amount) / 2)
+
+class Row(TypedDict, total=False):
+    price: Decimal
+
+class Pair(NamedTuple):
+    price: Decimal
+
+class Line(msgspec.Struct):
+    price: Decimal
 
 class Point(msgspec.Struct):
     x: Decimal
@@ -88,13 +97,17 @@ def generic[T: Sequence](values: T) -> int:
 def with_aliases(values: Nested[int], default=MISSING):
     return [default is MISSING, msgspec.convert(values, Numbers), str(Nested.__value__)]
 
+def decoded(values):
+    row, line = (msgspec.convert({"price": "2.20"}, cls) for cls in (Row, Line))
+    return [str(price * 2) for price in (row["price"], msgspec.convert(["2.20"], Pair).price, line.price)]
+
 def optional(values):
     try:
         return not_installed.speed_up(values)
     except ImportError:
         return "slow"
 
-ALL = middle, submodules, renamed, with_classes, generic, with_aliases, optional
+ALL = middle, submodules, renamed, with_classes, generic, with_aliases, decoded, optional
 """
 HELPERS = "def twice(number): return 2 * number"
 RESULTS = [
@@ -104,6 +117,7 @@ RESULTS = [
     "['3/2', '1', {'app': 'shop', 'size': 3}]",
     "3",
     "[True, [1, 2, 9], 'T | list[__main__.Nested[T]]']",
+    "['4.40', '4.40', '4.40']",
     "slow",
 ]
 
@@ -139,6 +153,8 @@ if __name__ == "__main__":
         machine.add(agent)
         with MeshCluster(bootstrap=machine.addresses, **options) as cluster, cluster.get_client() as client:
             print(*(client.submit(each, [1, 2, 9]).result() for each in ALL), sep="\\n")
+            line, missing = client.submit(lambda: (Line(Decimal(1)), MISSING)).result()
+            assert line == Line(Decimal(1)) and missing is MISSING
 """
 
 
