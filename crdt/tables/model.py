@@ -419,7 +419,7 @@ def known_fields(shape: Shape, plain: Value, is_in_item: bool = False, lacking: 
     return {
         key: known_fields(shape.at(key), entry, is_in_item, lacking and fields_below(lacking, key))
         for key, entry in plain.items()
-        if key in shape.fields or not shape.fields
+        if key in shape.fields or not shape.fields or shape.entries is not None
     }
 
 
@@ -498,7 +498,7 @@ def _fitted(form: Form, shape: Shape, plain: Value, is_in_item: bool = False, la
     return {
         key: _fitted(fields[key].form, shape.at(key), entry, is_in_item, lacking and fields_below(lacking, key))
         if key in fields
-        else entry
+        else (entry if form.extra is None else _fitted(form.extra, shape.at(key), entry))
         for key, entry in plain.items()
         if key in fields or not _forbids_unknown(form)  # else a later version of the model has written it
     }

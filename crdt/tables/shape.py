@@ -158,8 +158,10 @@ class ShapeBuilder:
         shape.declared_kind = _kind_of(form)
         if inside is not _Inside.VALUE:
             shape.kind = shape.declared_kind
-        if form.fields:
+        if form.fields or form.extra:
             self._add_fields(shape, form, inside if shape.kind == "map" else _Inside.VALUE)
+            if form.extra:
+                shape.entries = self._shape(form.extra, removable)  # they merge as the entries of a dict do
         elif form.kind == "dict":
             shape.entries = self._shape(form.parts[1], removable)
         elif shape.kind == "list" and inside is _Inside.RECORD and _kind_of(form.parts[0]) == "map":
@@ -226,6 +228,8 @@ def options_at(options: Sequence[Form], step: str | int) -> list[Form]:
             parts += form.parts[step : step + 1]
         elif field := fields_by_key(form).get(step):
             parts.append(field.form)
+        elif form.extra:
+            parts.append(form.extra)
     return [option for part in parts for option in options_of(part)]
 
 

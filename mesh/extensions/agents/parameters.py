@@ -92,7 +92,8 @@ class Parameters:
             if isinstance(default, int | float) or "enum" in part:  # callers see the schema, and a text may be a secret
                 self.schema["properties"][name] = part | default_keyword(default)
         own = {*field_types(fields[0][1]), *self.schema.get("properties", ())} if self._single else ()
-        self._wrapper = self.names[0] if own and self.names[0] not in own else None
+        has_keys = bool(own or self._fields.root.extra)
+        self._wrapper = self.names[0] if has_keys and self.names[0] not in own else None
         self.schema = completed(self.schema, self._fields.forms, self.description, self._wrapper)
 
     @property
