@@ -18,7 +18,7 @@ from gossamer.crdt.core.value import Value
 from gossamer.crdt.engine.packing import UNPACKED_MAX
 from gossamer.crdt.typed.fields import declared_defaults, empty_defaults, factories_of, keys_of, model_fields
 from gossamer.crdt.typed.forms import Field, Form
-from gossamer.crdt.typed.hints import Unresolved, type_name
+from gossamer.crdt.typed.hints import is_unresolved, type_name
 from gossamer.crdt.types.counter import Counter
 from gossamer.crdt.types.handle import Handle
 from gossamer.crdt.types.placeholders import EMPTY
@@ -141,8 +141,9 @@ class ShapeBuilder:
         removable = _Inside.RECORD if inside is _Inside.RECORD else _Inside.VALUE
         if get_origin(form.annotation) is Annotated:
             markers = (*markers, *get_args(form.annotation)[1:])
-        if any(part is Unresolved for part in (form.annotation, *markers)):
-            raise InvalidValue("the annotation has an unknown name: define or import that at the top of the module")
+        for part in (form.annotation, *markers):
+            if is_unresolved(part):
+                raise InvalidValue(part.reason)
         present = without_none(form)
         if present is not form:
             return self._shape(present, removable, markers)

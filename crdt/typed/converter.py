@@ -10,6 +10,7 @@ from gossamer.crdt.typed.custom import is_registered
 from gossamer.crdt.typed.differences import Difference, differences
 from gossamer.crdt.typed.fields import TYPES_CACHED, factories_of
 from gossamer.crdt.typed.forms import COLLECTIONS, MAPPINGS, forms_of
+from gossamer.crdt.typed.hints import is_unresolved
 from gossamer.crdt.typed.plain import SCALARS
 from gossamer.crdt.typed.schema import SchemaWriter
 
@@ -35,6 +36,7 @@ class Converter:
         self.has_bytes = any(form.cls in (bytes, bytearray) for form in self.forms)
         self.has_nested_structures = bool(structures - {self.root})
         self.has_factories = any(factories_of(form.cls) for form in structures)
+        self.unresolved = [form.annotation for form in self.forms if is_unresolved(form.annotation)]
         self.has_extra_items = any(form.extra for form in structures)
         self.has_unchecked = any(form.kind in ("any", "unknown") for form in self.forms)
         has_registered = any(form.kind == "custom" and is_registered(form.cls) for form in self.forms)

@@ -7,7 +7,7 @@ import typing
 from annotationlib import Format, get_annotations
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from functools import reduce
+from functools import lru_cache, reduce
 from operator import is_, or_
 from types import SimpleNamespace, UnionType
 from typing import (
@@ -18,6 +18,7 @@ from typing import (
     NoReturn,
     ReadOnly,
     Self,
+    TypeGuard,
     TypeVar,
     get_args,
     get_origin,
@@ -47,22 +48,38 @@ def has_text(annotation: Any) -> bool:
 
 
 class Unresolved:
-    """A stand-in for a name in an annotation that is not defined at run time."""
+    """A stand-in for a name in an annotation that is not defined at run time. Each has a subclass with its reason."""
+
+    reason: str
+
+
+@lru_cache(1024)
+def _unresolved(cause: str) -> type[Unresolved]:
+    reason = (
+        f"an annotation cannot be evaluated ({cause:.200}): define or import its types at the top of the module, and "
+        "not under `TYPE_CHECKING`"
+    )
+    return type(Unresolved.__name__, (Unresolved,), {"reason": reason})
+
+
+def is_unresolved(annotation: Any) -> TypeGuard[type[Unresolved]]:
+    return isinstance(annotation, type) and issubclass(annotation, Unresolved)
 
 
 def resolved(annotation: Any, module: dict[str, Any], local: Mapping[str, Any]) -> Any:
     """``annotation`` with its text evaluated. An undefined name becomes a class that cannot be checked."""
     holder = SimpleNamespace(__annotations__={"it": annotation})
     names = dict(local)
+    first: type[Unresolved] | None = None  # a later error may only follow from this stand-in
     while True:
         try:
             return get_type_hints(holder, module, names, include_extras=True)["it"]
-        except NameError as error:
-            if error.name is None or error.name in names:
-                return Unresolved
-            names[error.name] = Unresolved
-        except Exception:  # noqa: BLE001 - an annotation is any expression
-            return Unresolved
+        except Exception as error:  # noqa: BLE001 - an annotation is any expression
+            stand_in = _unresolved(str(error))
+            first = first or stand_in
+            if not isinstance(error, NameError) or error.name is None or error.name in names:
+                return first
+            names[error.name] = stand_in
 
 
 def field_types(annotation: Any) -> dict[str, Any]:

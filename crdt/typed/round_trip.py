@@ -2,7 +2,10 @@
 
 from collections.abc import Iterable
 from contextlib import suppress
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
 from typing import Any
+from uuid import UUID
 
 from gossamer.crdt.core.dicts import DICTS
 from gossamer.crdt.typed.conversion import Mismatch
@@ -11,7 +14,9 @@ from gossamer.crdt.typed.custom import is_registered
 from gossamer.crdt.typed.differences import Difference
 from gossamer.crdt.typed.fields import fields_of, has_fields, keys_of
 from gossamer.crdt.typed.packing import describe, pack, parts_of, unpack
-from gossamer.crdt.typed.plain import SCALARS, plain
+from gossamer.crdt.typed.plain import SCALARS, plain, unchecked_plain
+
+_STORED_AS_TEXT = (Decimal, datetime, date, time, timedelta, UUID)
 
 
 def changes(value: Any, back: Any, wanted: Any) -> Iterable[Difference]:
@@ -33,6 +38,20 @@ def refuse_losses(found: Iterable[Difference]) -> None:
         raise _explain_loss(loss)
 
 
+def refuse_unresolved(value: Any, wanted: Any) -> None:
+    """Raise ``Mismatch`` if a number, a time or an id would come back as text, since its annotation is not defined."""
+    unresolved = converter_of(wanted).unresolved
+    if unresolved and _count_stored_as_text(unpack(pack(value), wanted)) < _count_stored_as_text(value):
+        raise Mismatch(f"a value would come back as text, since {unresolved[0].reason}")
+
+
+def _count_stored_as_text(value: Any) -> int:
+    parts = [unchecked_plain(value, (bytes, *_STORED_AS_TEXT))]
+    for part in parts:  # a breadth-first search, which appends to this list
+        parts += (inner for _, inner in parts_of(part))
+    return sum(type(part) in _STORED_AS_TEXT for part in parts)
+
+
 def check_objects(value: Any, path: str = "") -> None:
     """Raise ``Mismatch`` if an object in ``value`` would lose a field, even for a reader that names its class.
 
@@ -42,6 +61,7 @@ def check_objects(value: Any, path: str = "") -> None:
     if is_registered(cls):
         return
     if has_fields(cls):
+        refuse_unresolved(value, cls)
         back = unpack(pack(value), cls)
         refuse_losses(change._replace(path=path + change.path) for change in changes(value, back, cls))
         return

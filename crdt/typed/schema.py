@@ -19,7 +19,7 @@ import msgspec
 
 from gossamer.crdt.typed.fields import TEXT_TYPES, constant_defaults, is_model, keys_of, model_fields
 from gossamer.crdt.typed.forms import Form, forms_of
-from gossamer.crdt.typed.hints import Unresolved, type_name
+from gossamer.crdt.typed.hints import is_unresolved, type_name
 from gossamer.crdt.typed.plain import plain
 from gossamer.crdt.typed.schema_reader import DEFS
 
@@ -79,11 +79,8 @@ class SchemaWriter:
             return self._hoisted(form.custom.schema)
         parts = [self._describe(part) for part in form.parts]
         match form.kind:
-            case "unknown" if form.annotation is Unresolved:
-                raise TypeError(
-                    "the annotation of a field has a name that is not defined at run time: import it at the top of the "
-                    "module, and not under `TYPE_CHECKING`"
-                )
+            case "unknown" if is_unresolved(form.annotation):
+                raise TypeError(form.annotation.reason)
             case "unknown":
                 raise TypeError(f"{form.annotation!r} has no JSON schema; add it with `gossamer.register_type`")
             case "any":

@@ -5,7 +5,7 @@ The oracle is the value that was sent.
 
 from dataclasses import dataclass
 from datetime import date
-from typing import TYPE_CHECKING, Never, NotRequired, ReadOnly, TypedDict
+from typing import TYPE_CHECKING, Annotated, Never, NotRequired, ReadOnly, TypedDict
 
 import jsonschema
 import pydantic
@@ -13,18 +13,23 @@ import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
-from gossamer import Agent, Client, InvalidValue, Message, Request, TaskContext
+from gossamer import Agent, Client, Counter, InvalidValue, Message, Request, TaskContext
 from gossamer.crdt import Document
 from gossamer.crdt.core.dicts import FROZEN_DICT
+from gossamer.crdt.tables.model import known_fields, model_of
 from gossamer.crdt.typed.conversion import Mismatch
 from gossamer.crdt.typed.converter import converter_of
 from gossamer.crdt.typed.hints import type_name
 from gossamer.crdt.typed.plain import plain
+from gossamer.crdt.typed.round_trip import check_objects
 from gossamer.mesh.extensions.agents.digests import digest
+from gossamer.mesh.extensions.agents.parameters import Parameters
+from gossamer.mesh.extensions.tasks.journal.values import ValueUnfit, encode_result
 from gossamer.sim import World, converged
 
 if TYPE_CHECKING:
     from collections.abc import Sized
+    from datetime import date as Day
 
 if FROZEN_DICT is dict:
     pytest.skip("the stages for Windows and for fuzzing lack these types", allow_module_level=True)
@@ -92,6 +97,7 @@ VALUES = {
     Labels: with_extra({"app": "shop"}, KEYS),
     MoreLabels: with_extra({"app": "shop", "team": "sales"}, KEYS),
     Bag[date]: with_extra({"size": 1}, st.dates()),
+    Bag[dict[int, str]]: with_extra({"size": 1}, st.dictionaries(SMALL, KEYS, max_size=2)),
     Parts: with_extra({"size": 1}, PARTS),
     Tree: with_extra({"size": 1}, with_extra({"size": 2}, st.just({"size": 3}))),
     list[Labels] | None: st.lists(with_extra({"app": "shop"}, KEYS), max_size=2),
@@ -241,6 +247,61 @@ def test_a_document_stores_a_frozendict_as_it_stores_a_dict(value):
     assert written(deeply_frozen(value)) == written(value)
 
 
+class Stock(TypedDict, extra_items=Annotated[int, Counter]):
+    pass
+
+
+class Tags(TypedDict, extra_items=set[str]):
+    owner: str
+
+
+def test_extra_items_merge_by_their_type_and_are_in_sql(world):
+    @dataclass
+    class Shelf:
+        stock: Stock
+        tags: Tags
+
+    hosts = world.spawn(2)
+    tables = [host.node.table("shelves", Shelf) for host in hosts]
+    tables[0]["one"] = Shelf({"tea": 0}, {"owner": "ann", "tea": {"x"}})
+    world.run_until(converged)
+    with world.partition(hosts[:1], hosts[1:]):
+        for tag, table in zip("ab", tables, strict=True):
+            with table.edit("one") as shelf:
+                shelf.stock["tea"] += 1
+                shelf.tags["tea"].add(tag)
+        world.run_for(1)
+    world.run_until(converged)
+    assert tables[0]["one"] == Shelf({"tea": 2}, {"owner": "ann", "tea": {"x", "a", "b"}})
+    stored = hosts[0].node.space().value["shelves"]["one"]
+    assert known_fields(model_of(Shelf).shape, stored) == stored  # what a reader without the class shows
+
+
+def test_the_only_parameter_may_be_named_if_it_has_only_extra_items():
+    class Options(TypedDict, extra_items=int):
+        pass
+
+    def run(options: Options): ...
+
+    for arguments in {"options": {"size": 1}}, {"size": 1}:
+        assert Parameters(run).read(arguments, None) == {"options": {"size": 1}}
+
+
+def test_a_stored_value_is_refused_if_it_would_turn_into_text_for_lack_of_a_type():
+    @dataclass
+    class Visit:
+        day: Day
+        guests: Sized
+
+    visit = Visit(date(2027, 1, 2), ["ann"])
+    with pytest.raises(ValueUnfit, match="'Day' is not defined"):
+        encode_result(visit, Visit)
+    with pytest.raises(Mismatch, match="'Day' is not defined"):
+        check_objects([visit])
+    assert "'Day' is not defined" in encode_result(visit, Visit, has_had_effect=True).complaint
+    assert not encode_result(Visit(None, ["ann"]), Visit).complaint
+
+
 def test_what_a_dict_must_not_have_is_refused_in_a_frozendict():
     with pytest.raises(InvalidValue, match="keys must be str"):
         Document("ann").map("map")["key"] = frozendict({1: 2})
@@ -260,7 +321,7 @@ def test_a_field_whose_type_only_checkers_import_is_refused_with_that_cause(worl
     def take(order: Order): ...
     def handle(request: Request[Order]): ...
 
-    with pytest.raises(TypeError, match="TYPE_CHECKING"):
+    with pytest.raises(TypeError, match=r"'Sized' is not defined.*TYPE_CHECKING"):
         Agent("shop").capability("take")(take)
-    with pytest.raises(TypeError, match="TYPE_CHECKING"):
+    with pytest.raises(TypeError, match=r"'Sized' is not defined.*TYPE_CHECKING"):
         world.spawn()[0].node.on("take")(handle)

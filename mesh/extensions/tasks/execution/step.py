@@ -14,7 +14,7 @@ from typing import Any
 
 from msgspec import Raw
 
-from gossamer.crdt.typed.hints import Unresolved
+from gossamer.crdt.typed.hints import is_unresolved
 from gossamer.mesh.base.loggers import escaping_logger
 from gossamer.mesh.core.function_threads import call_as_simulated_process
 from gossamer.mesh.extensions.agents.errors import NoProvider, ProvidersBusy
@@ -90,7 +90,7 @@ class Step:
         if named.get("returns") is not None and getattr(function, "__module__", None) in CALL_MODULES:
             returns = named["returns"]
             self._wanted = GenericAlias(list, returns) if node_method(function) == "call_each" else returns
-        if self._wanted is Unresolved:
+        if is_unresolved(self._wanted):
             warn_once(
                 "the return annotation of %s is not defined at run time, so its result comes back as plain values; "
                 "import the type at module level",
@@ -680,7 +680,11 @@ class Step:
 
     def _schema(self) -> dict[str, Any] | None:
         """Return the schema of the result of a ``once``. The command that resolves it reads its argument by that."""
-        if self._name in self._attempt.status.onces.begun and self._wanted not in (Any, Unresolved):
+        if (
+            self._name in self._attempt.status.onces.begun
+            and self._wanted is not Any
+            and not is_unresolved(self._wanted)
+        ):
             with suppress(values.ValueUnfit):
                 schema = values.answer_schema(self._wanted)
                 return schema if len(values.encode(schema)) <= SCHEMA_BYTES_MAX else None

@@ -8,7 +8,7 @@ import msgspec
 
 from gossamer.crdt.core.dicts import DICTS
 from gossamer.crdt.typed.fields import has_fields
-from gossamer.crdt.typed.hints import Unresolved
+from gossamer.crdt.typed.hints import is_unresolved
 from gossamer.mesh.base.durations import positive_seconds, seconds
 from gossamer.mesh.extensions.agents.parameters import ArgumentsRefused
 from gossamer.mesh.extensions.agents.records import check_word
@@ -113,7 +113,7 @@ def prepare(
             is_exclusive = function.exclusive
         if returns is None:
             annotated = values.result_type(function.call)
-            returns = None if annotated is Unresolved else annotated
+            returns = None if is_unresolved(annotated) else annotated
     else:
         name = task
     name = check_word("task", name)

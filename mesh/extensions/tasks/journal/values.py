@@ -26,7 +26,7 @@ from gossamer.crdt.typed.hints import annotations_of, has_text, resolved, type_n
 from gossamer.crdt.typed.loose import convert_loosely
 from gossamer.crdt.typed.packing import describe, is_as_wanted, pack, require_size, unpack
 from gossamer.crdt.typed.plain import SCALARS, plain
-from gossamer.crdt.typed.round_trip import changes, is_damage, refuse_losses
+from gossamer.crdt.typed.round_trip import changes, is_damage, refuse_losses, refuse_unresolved
 from gossamer.crdt.typed.schema_reader import kind_of, parts_of, takes
 from gossamer.crdt.typed.validation import validate
 from gossamer.mesh.extensions.agents.parameters import Parameters
@@ -101,9 +101,11 @@ def encode_result(value: Any, wanted: Any, *, is_hint: bool = True, has_had_effe
     Raises ``ValueUnfit`` if it has no stored form. Unless it ``has_had_effect``, also if it would come back damaged.
     """
     try:
-        return Result(encode(value, wanted))
+        raw = encode(value, wanted)
     except ValueUnfit as wrong:
         unfit = wrong
+    else:
+        return Result(raw, complaint=_check_unresolved(value, wanted, has_had_effect))
     raw = encode(value)
     if not is_hint:
         return Result(raw, "plain", str(unfit))
@@ -124,6 +126,19 @@ def encode_result(value: Any, wanted: Any, *, is_hint: bool = True, has_had_effe
         # The effect cannot be repeated, so an error would lose its only result.
         return Result(raw, "plain", str(unfit))
     raise unfit
+
+
+def _check_unresolved(value: Any, wanted: Any, has_had_effect: bool) -> str:
+    """Raise ``ValueUnfit`` if a part would turn into text unnoticed. After an effect, return that as a complaint."""
+    if type(value) in SCALARS:
+        return ""
+    try:
+        refuse_unresolved(value, wanted)
+    except Mismatch as wrong:
+        if not has_had_effect:
+            raise ValueUnfit(str(wrong)) from None
+        return str(wrong)
+    return ""
 
 
 def is_outcomes(value: Any) -> bool:
