@@ -270,18 +270,15 @@ def test_a_peer_that_breaks_the_rules_is_cut_off_and_named(junk: bytes) -> None:
 
 
 @pytest.mark.parametrize(
-    ("version", "is_far", "compress", "is_smaller"),
-    [(2, True, None, True), (2, False, None, False), (2, False, True, True), (2, True, False, False),
-     (1, True, True, False)],
-)  # fmt: skip
-def test_frames_are_compressed_for_who_can_read_them_and_is_far(
-    version: int, is_far: bool, compress: bool | None, is_smaller: bool
-) -> None:
+    ("is_far", "compress", "is_smaller"),
+    [(True, None, True), (False, None, False), (False, True, True), (True, False, False)],
+)
+def test_frames_are_compressed_for_a_far_peer(is_far: bool, compress: bool | None, is_smaller: bool) -> None:
     env, frame = FakeEnv(0), b"tea " * 50_000
     here, there = (MemoryConduit(MemoryNetwork(env), host, "peer", b"") for host in ("ha", "hb"))
     here.is_far, here.other, sent = is_far, there, list[bytes]()
     there.on_message = sent.append
-    proven = Proven(Identity(b"\x02" * 32).id, b"", False, version)
+    proven = Proven(Identity(b"\x02" * 32).id, b"", False, 2)
     link = EstablishedLink(
         env, here, proven, dialed=True, rtt_ns=0, lanes=LanesConfig(compress=compress), on_end=lambda *_: None
     )
