@@ -118,7 +118,6 @@ NEVER_FAST = (
     "tests/crdt/test_texts_against_libraries.py",
     "tests/deploy/",
     "tests/lan/",
-    "tests/language/test_lazy_imports.py",
     "tests/mesh/dbapi/test_pandas.py",
     "tests/mesh/dbapi/test_sqlalchemy.py",
     "tests/mesh/integrations/dask/test_cluster.py",
