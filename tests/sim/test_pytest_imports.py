@@ -14,7 +14,8 @@ REWRITTEN = """
 import sys
 
 def rewritten():
-    ours = [name for name in sys.modules if name.startswith(("gossamer.crdt", "gossamer.mesh", "gossamer.sim"))]
+    packages = ("gossamer.backend_suite", "gossamer.crdt", "gossamer.mesh", "gossamer.sim")
+    ours = [name for name in sys.modules if name.startswith(packages)]
     return {name for name in ours if "@pytest_ar" in vars(sys.modules[name])}
 """
 

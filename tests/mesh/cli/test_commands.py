@@ -315,7 +315,9 @@ def test_help_is_quick_and_light() -> None:
         "resource",
         "select",
     }
-    declarations = {each for each in besides if re.fullmatch(r"gossamer\.mesh\.extensions(\.\w+(\.cli.*)?)?", each)}
+    declarations = {
+        each for each in besides if re.fullmatch(r"gossamer\.mesh\.(extensions|integrations)(\.\w+(\.cli.*)?)?", each)
+    }
     packages = {"gossamer", "gossamer.mesh", "gossamer.mesh.base", "gossamer.mesh.control"}
     small = {"gossamer.mesh.control.errors"}
     small |= {f"gossamer.mesh.base.{each}" for each in ("escaping", "extensions", "manifest", "sizes")}
