@@ -4,11 +4,12 @@ Until its first use, such a global holds a placeholder. Python resolves it when 
 read the module's dictionary.
 """
 
+import builtins
 import sys
 import types
 from contextlib import suppress
 from functools import reduce
-from typing import Any
+from typing import Any, NoReturn
 
 # The stages for Windows and for fuzzing run on Python 3.14, which lacks both.
 _PLACEHOLDER: type | None = getattr(types, "LazyImportType", None)
@@ -39,3 +40,14 @@ def resolve_global(names: dict[str, Any], name: str) -> Any:
             with suppress(Exception):  # any module may have named it, and gets the error when it uses it
                 reduce(getattr, pending.removeprefix(prefix).split("."), value)
     return value
+
+
+def failing_import(kind: type[Exception], text: str) -> Any:
+    """Return the placeholder of a lazy import that raises this error. Only Python can raise when a global is read."""
+
+    def fail(*_: object) -> NoReturn:
+        raise kind(text)
+
+    names: dict[str, Any] = {"__builtins__": {**vars(builtins), "__import__": fail}}
+    exec("lazy import failed_in_the_sender", names)
+    return names["failed_in_the_sender"]

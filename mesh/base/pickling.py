@@ -10,14 +10,15 @@ import builtins
 import sys
 from annotationlib import Format, ForwardRef, get_annotations
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import cache, partial
 from types import FunctionType
-from typing import Any, NoReturn, TypeAliasType, TypeVar
+from typing import Any, TypeAliasType, TypeVar, cast
 
 import msgspec
 
 from gossamer.crdt.typed.hints import annotations_of, substituted
-from gossamer.mesh.base.lazy_imports import is_lazy, resolve_global
+from gossamer.mesh.base.lazy_imports import failing_import, is_lazy, resolve_global
 
 _SENTINEL: Any = getattr(builtins, "sentinel", None)  # Python 3.14 lacks it
 _sentinels: dict[str, Any] = {}  # those of the script, by name, since programs compare them by identity
@@ -62,24 +63,20 @@ def _make_annotations_readable(function: FunctionType) -> None:
 def _global_of(function: FunctionType, name: str) -> Any:
     try:
         return resolve_global(function.__globals__, name)
-    except ImportError as error:
-        return _FailedImport(f"the program could not import {name!r} where it was started: {error}")
+    except Exception as error:  # noqa: BLE001 - a module may raise anything, and the function may never use it
+        kind = next(base for base in type(error).__mro__ if base.__module__ == "builtins")
+        return _FailedImport(kind, str(error))
 
 
+@dataclass
 class _FailedImport:
-    """Stands for a lazy import that fails, as that of an optional package does. Only a use of it raises."""
+    """A lazy import that fails, as that of an optional package does. It is unpickled as a lazy import again."""
 
-    def __init__(self, reason: str) -> None:
-        self._reason = reason
+    kind: type[Exception]
+    text: str
 
-    def __reduce__(self) -> tuple[type, tuple[str]]:
-        return type(self), (self._reason,)
-
-    def __call__(self, *arguments: object, **options: object) -> NoReturn:
-        raise ImportError(self._reason)
-
-    def __getattr__(self, name: str) -> NoReturn:
-        raise (AttributeError if name.startswith("__") else ImportError)(self._reason)
+    def __reduce__(self) -> tuple[Any, ...]:
+        return failing_import, (self.kind, self.text)
 
 
 def _reduce_forward_reference(reference: ForwardRef) -> Any:
@@ -132,6 +129,8 @@ def _reduce_class(original: Callable[[type], tuple[Any, ...]], cls: type) -> tup
     """
     from cloudpickle import cloudpickle
 
+    if not getattr(cls, "__pydantic_complete__", True):  # it names a later class, and cannot be completed there
+        cast(Any, cls).model_rebuild(raise_errors=False)
     create, arguments, (attributes, slots), *rest = original(cls)
     omitted = {"__msgspec_cache__", "__annotations_cache__"}
     if issubclass(cls, msgspec.Struct):

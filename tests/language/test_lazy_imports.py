@@ -43,10 +43,11 @@ LAZY from fractions import Fraction
 LAZY from decimal import Decimal
 LAZY from helpers.numbers import twice
 lazy import not_installed
+lazy import broken
 lazy from only_for_checkers import Table
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple, TypedDict
-import msgspec
+import msgspec, pydantic
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -71,6 +72,12 @@ class Row(TypedDict, total=False):
     price: Decimal
 
 class Pair(NamedTuple):
+    price: Decimal
+
+class Order(pydantic.BaseModel):
+    first: Item
+
+class Item(pydantic.BaseModel):
     price: Decimal
 
 class Line(msgspec.Struct):
@@ -98,18 +105,19 @@ def with_aliases(values: Nested[int], default=MISSING):
     return [default is MISSING, msgspec.convert(values, Numbers), str(Nested.__value__)]
 
 def decoded(values):
+    assert Order.model_validate({"first": {"price": "2.20"}}).first.price == Decimal("2.20")
     row, line = (msgspec.convert({"price": "2.20"}, cls) for cls in (Row, Line))
     return [str(price * 2) for price in (row["price"], msgspec.convert(["2.20"], Pair).price, line.price)]
 
 def optional(values):
     try:
-        return not_installed.speed_up(values)
+        return str(not_installed) if values else broken.run()
     except ImportError:
         return "slow"
 
 ALL = middle, submodules, renamed, with_classes, generic, with_aliases, decoded, optional
 """
-HELPERS = "def twice(number): return 2 * number"
+HELPERS = {"helpers/numbers.py": "def twice(number): return 2 * number", "broken.py": "raise OSError('no driver')"}
 RESULTS = [
     "4",
     "['a', 'b']",
@@ -140,7 +148,7 @@ if __name__ == "__main__":
 
 
 def test_steps_run_in_a_process(tmp_path):
-    assert_prints({"main.py": FUNCTIONS + STEPS, "helpers/numbers.py": HELPERS}, tmp_path, RESULTS)
+    assert_prints({"main.py": FUNCTIONS + STEPS, **HELPERS}, tmp_path, RESULTS)
 
 
 DASK = """
@@ -160,7 +168,7 @@ if __name__ == "__main__":
 
 @pytest.mark.skipif(not find_spec("distributed"), reason="it needs the extra dask")
 def test_dask_jobs_run(tmp_path):
-    files = {"main.py": FUNCTIONS + DASK, "helpers/numbers.py": HELPERS}
+    files = {"main.py": FUNCTIONS + DASK, **HELPERS}
     assert_prints(files, tmp_path, RESULTS, ["plain", "lazy"])  # Dask itself cannot be imported in the mode "all"
 
 
