@@ -131,7 +131,7 @@ DOORS = (
     "mesh/extensions/connections/worker.py",  # a thread for the client library of a real server
     "crdt/typed/validation.py", "mesh/extensions/tasks/journal/failures.py",  # import the class UUID, and generate none
     "crdt/tables/query.py", "crdt/tables/outline.py", "crdt/tables/cells.py", "crdt/typed/sizes.py",  # the same
-    "crdt/tables/text_fields.py", "crdt/typed/round_trip.py",  # the same
+    "crdt/tables/text_fields.py",  # the same
     "mesh/extensions/tasks/execution/context.py",  # makes a UUID from the entropy of its node
 )  # fmt: skip
 WORLD_MODULES = frozenset({"time", "uuid", "secrets", "threading", "concurrent", "multiprocessing"})

@@ -2,10 +2,7 @@
 
 from collections.abc import Iterable
 from contextlib import suppress
-from datetime import date, datetime, time, timedelta
-from decimal import Decimal
 from typing import Any
-from uuid import UUID
 
 from gossamer.crdt.core.dicts import DICTS
 from gossamer.crdt.typed.conversion import Mismatch
@@ -14,9 +11,9 @@ from gossamer.crdt.typed.custom import is_registered
 from gossamer.crdt.typed.differences import Difference
 from gossamer.crdt.typed.fields import fields_of, has_fields, keys_of
 from gossamer.crdt.typed.packing import describe, pack, parts_of, unpack
-from gossamer.crdt.typed.plain import SCALARS, plain, unchecked_plain
+from gossamer.crdt.typed.plain import SCALARS, plain
 
-_STORED_AS_TEXT = (Decimal, datetime, date, time, timedelta, UUID)
+_BUILT_IN = SCALARS | {*DICTS, list, tuple, set, frozenset}
 
 
 def changes(value: Any, back: Any, wanted: Any) -> Iterable[Difference]:
@@ -39,17 +36,17 @@ def refuse_losses(found: Iterable[Difference]) -> None:
 
 
 def refuse_unresolved(value: Any, wanted: Any) -> None:
-    """Raise ``Mismatch`` if a number, a time or an id would come back as text, since its annotation is not defined."""
+    """Raise ``Mismatch`` if an object in ``value`` would come back as a plain value, since its type is not defined."""
     unresolved = converter_of(wanted).unresolved
-    if unresolved and _count_stored_as_text(unpack(pack(value), wanted)) < _count_stored_as_text(value):
-        raise Mismatch(f"a value would come back as text, since {unresolved[0].reason}")
+    if unresolved and _count_objects(unpack(pack(value), wanted)) < _count_objects(value):
+        raise Mismatch(f"an object would come back as a plain value, since {unresolved[0].reason}")
 
 
-def _count_stored_as_text(value: Any) -> int:
-    parts = [unchecked_plain(value, (bytes, *_STORED_AS_TEXT))]
+def _count_objects(value: Any) -> int:
+    parts = [value]
     for part in parts:  # a breadth-first search, which appends to this list
         parts += (inner for _, inner in parts_of(part))
-    return sum(type(part) in _STORED_AS_TEXT for part in parts)
+    return sum(type(part) not in _BUILT_IN for part in parts)
 
 
 def check_objects(value: Any, path: str = "") -> None:

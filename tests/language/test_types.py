@@ -5,6 +5,7 @@ The oracle is the value that was sent.
 
 from dataclasses import dataclass
 from datetime import date
+from http import HTTPMethod
 from typing import TYPE_CHECKING, Annotated, Never, NotRequired, ReadOnly, TypedDict
 
 import jsonschema
@@ -287,13 +288,14 @@ def test_the_only_parameter_may_be_named_if_it_has_only_extra_items():
         assert Parameters(run).read(arguments, None) == {"options": {"size": 1}}
 
 
-def test_a_stored_value_is_refused_if_it_would_turn_into_text_for_lack_of_a_type():
+@pytest.mark.parametrize("day", [date(2027, 1, 2), Part("a", date.min), [HTTPMethod.GET]])
+def test_a_stored_value_is_refused_if_it_would_lose_a_class_for_lack_of_a_type(day):
     @dataclass
     class Visit:
         day: Day
         guests: Sized
 
-    visit = Visit(date(2027, 1, 2), ["ann"])
+    visit = Visit(day, ["ann"])
     with pytest.raises(ValueUnfit, match="'Day' is not defined"):
         encode_result(visit, Visit)
     with pytest.raises(Mismatch, match="'Day' is not defined"):

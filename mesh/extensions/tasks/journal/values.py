@@ -22,7 +22,7 @@ from gossamer.crdt.typed.conversion import Mismatch
 from gossamer.crdt.typed.converter import converter_of
 from gossamer.crdt.typed.defaults import Keys, Made, is_equal, made_parts, with_parts
 from gossamer.crdt.typed.fields import TYPES_CACHED, fields_of, has_fields
-from gossamer.crdt.typed.hints import annotations_of, has_text, resolved, type_name, with_self
+from gossamer.crdt.typed.hints import annotations_of, has_text, is_unresolved, resolved, type_name, with_self
 from gossamer.crdt.typed.loose import convert_loosely
 from gossamer.crdt.typed.packing import describe, is_as_wanted, pack, require_size, unpack
 from gossamer.crdt.typed.plain import SCALARS, plain
@@ -129,8 +129,9 @@ def encode_result(value: Any, wanted: Any, *, is_hint: bool = True, has_had_effe
 
 
 def _check_unresolved(value: Any, wanted: Any, has_had_effect: bool) -> str:
-    """Raise ``ValueUnfit`` if a part would turn into text unnoticed. After an effect, return that as a complaint."""
-    if type(value) in SCALARS:
+    """Raise ``ValueUnfit`` if a part would lose its class unnoticed. After an effect, return that as a complaint."""
+    # If the whole result becomes a dict, the first use of a field raises, and a program may not use it at all.
+    if type(value) in SCALARS or (is_unresolved(wanted) and has_fields(type(value))):
         return ""
     try:
         refuse_unresolved(value, wanted)
