@@ -113,7 +113,7 @@ def main() -> None:
     costs: dict[str, dict[int, Cost]] = {}
     for nodes in sorted(options.nodes):
         lines = []
-        with World(seed=0) as world:
+        with World(seed=0, share=[worker.__module__]) as world:
             world.spawn(nodes, program=worker, agents=options.agents)
             settle(world)
             for what, cost in measure(world):

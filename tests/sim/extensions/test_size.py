@@ -106,7 +106,7 @@ def test_of_many_providers_a_node_calls_few_unless_it_needs_more() -> None:
 @pytest.mark.parametrize("seed", range(2))
 def test_the_first_tasks_of_a_mesh_cost_little_more_if_it_is_larger(seed: int) -> None:
     def frames_per_task(nodes: int) -> float:
-        with World(seed) as world:
+        with World(seed, share=[worker.__module__]) as world:
             world.spawn(nodes, program=worker)
             settle(world)
             return cost_of(world, lambda: check_calm(world, calls=0, tasks=nodes // 2)).frames / (nodes // 2)
@@ -116,6 +116,7 @@ def test_the_first_tasks_of_a_mesh_cost_little_more_if_it_is_larger(seed: int) -
 
 def test_the_bench_draws_what_it_has_counted(tmp_path: Path) -> None:
     with World(0) as world:
+        world.share(worker.__module__)
         world.spawn(10, program=bench.worker)
         world.run_for(2.0)
         costs = dict(bench.measure(world))

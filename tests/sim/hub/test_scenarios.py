@@ -172,6 +172,7 @@ def folders(world: World) -> Sites:
 
 def tasks(world: World) -> Sites:
     sites = some_sites(world)
+    sites.world.share(worker.__module__)  # its globals record which steps have run
     sites.spawn(program=worker)
     begin(sites)
     rng = world.seed.stream("story")

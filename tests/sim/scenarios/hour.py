@@ -19,7 +19,7 @@ CALLERS = 2
 FAILED_MAX = 0.001  # the fraction of calls that may fail
 
 
-@scenario(nodes=6, program=worker, seeds=range(1))
+@scenario(nodes=6, program=worker, share=[worker.__module__], seeds=range(1))
 def hour(world: World) -> None:
     """In an hour of crashes, pauses, partitions and packet loss, at most one idempotent call in a thousand fails."""
     world.run_until(everybody_sees_everybody, within=10.0)

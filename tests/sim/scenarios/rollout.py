@@ -18,7 +18,7 @@ CALLERS = 3  # per node; too few to fill the agents, so even ProvidersBusy is a 
 LISTED_WITHIN_S = 5.0
 
 
-@scenario(nodes=5, program=clerk, seeds=range(20))
+@scenario(nodes=5, program=clerk, share=[clerk.__module__], seeds=range(20))
 def rollout(world: World) -> None:
     """Every node is drained, stopped and restarted under load. No call fails or is answered twice, and the directory
     of agents stays accurate."""

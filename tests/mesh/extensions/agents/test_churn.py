@@ -78,12 +78,12 @@ def test_a_new_node_fetches_the_agents_of_live_members_and_few_others(small: Non
 @pytest.mark.soak
 @pytest.mark.timeout(0)
 def test_so_it_is_with_the_real_limits() -> None:
-    with World(0, program=worker) as world:
+    with World(0, program=worker, share=[worker.__module__]) as world:
         check_a_join_follows_the_live_members(world, nodes=20, replaced=70)
 
 
 def test_nodes_that_were_away_write_their_records_to_the_new_generation(small: None) -> None:
-    with World(0, program=worker) as world:
+    with World(0, program=worker, share=[worker.__module__]) as world:
         *stay, cut, crashed = world.spawn(4)
         world.run_for(1.0)
         first = stay[0].node.space(directory.SPACE)
@@ -99,7 +99,7 @@ def test_nodes_that_were_away_write_their_records_to_the_new_generation(small: N
 
 
 def test_a_record_that_is_not_written_again_expires(small: None) -> None:
-    with World(0, program=worker) as world:
+    with World(0, program=worker, share=[worker.__module__]) as world:
         one, other = world.spawn(2)
         world.run_for(1.0)
         seen: list[set[str]] = []
@@ -123,7 +123,7 @@ def test_a_record_that_is_not_written_again_expires(small: None) -> None:
 
 
 def test_a_node_that_stops_removes_its_record_from_the_new_generation() -> None:
-    with World(0, program=worker) as world:
+    with World(0, program=worker, share=[worker.__module__]) as world:
         one, other = world.spawn(2)
         world.run_for(1.0)
         world.run_in(one, AgentsExtension.of(one.node).context.renew_space(directory.SPACE))
