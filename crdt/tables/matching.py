@@ -22,7 +22,8 @@ type Trait = Callable[[Value], Hashable]
 
 def match_items(item: Shape, values: list[Value], others: list[Value], sources: Sources | None = None) -> Matches:
     """Pair the items of two versions of a list. With ``sources``, the program has changed the objects of ``others``."""
-    if sources is None or item.kind != "map":
+    # A changed ``frozendict`` is another object, and has no first field, so only its content can identify it.
+    if sources is None or item.kind != "map" or (item.is_frozen and not item.fields):
         return without_renamed(item, values, others, likeliest_matches(item, values, others))
 
     def source(value: Value) -> Hashable:

@@ -165,6 +165,7 @@ class ShapeBuilder:
                 shape.entries = self._shape(form.extra, removable)  # they merge as the entries of a dict do
         elif form.kind == "dict":
             shape.entries = self._shape(form.parts[1], removable)
+            shape.is_frozen = not issubclass(form.cls, dict)  # a ``frozendict``
         elif shape.kind == "list" and inside is _Inside.RECORD and _kind_of(form.parts[0]) == "map":
             shape.item = shape.entries = self._shape(form.parts[0], _Inside.ITEM)
         elif shape.declared_kind == "list":

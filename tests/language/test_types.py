@@ -223,6 +223,28 @@ def test_concurrent_edits_of_different_keys_in_a_record_both_stay(world):
     assert tables[0]["shop"] == Service({"app": "shop", "a": "a", "b": "b"}, frozendict(a=1, b=1))
 
 
+@pytest.mark.parametrize("items", [[{"a": 0}], [{"name": "web"}, {"name": "db"}], [{"a": 0}, {"a": 0, "c": 2}]])
+def test_concurrent_edits_of_a_frozendict_in_a_list_merge_as_those_of_a_dict(items, world):
+    @dataclass
+    class Service:
+        plain: list[dict[str, int | str]]
+        frozen: list[frozendict[str, int | str]]
+
+    hosts = world.spawn(2)
+    tables = [host.node.table("services", Service) for host in hosts]
+    tables[0]["shop"] = Service(items, [*map(frozendict, items)])
+    world.run_until(converged)
+    with world.partition(hosts[:1], hosts[1:]):
+        for key, table in zip("ab", tables, strict=True):
+            with table.edit("shop") as service:
+                service.plain[0] |= {key: 1}
+                service.frozen[0] |= {key: 1}
+        world.run_for(1)
+    world.run_until(converged)
+    merged = tables[0]["shop"]
+    assert merged.frozen == merged.plain == [items[0] | {"a": 1, "b": 1}, *items[1:]]
+
+
 PLAIN = st.recursive(SMALL | KEYS, lambda inner: st.lists(inner, max_size=3) | st.dictionaries(KEYS, inner, max_size=3))
 
 
